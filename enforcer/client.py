@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""For programs of your own: ask enforcerd on this node, and hold leases for what only one node may do.
+"""Client library for enforcerd: query the daemon, and hold leases for what only one node may do.
 
-    from enforcer.client import Client
+from enforcer.client import Client
 
-    with Client().lease("nightly-backup", wait=60) as lease:
+with Client().lease("nightly-backup", wait=60) as lease:
         back_up(token=lease.token)
 
 This module needs nothing but Python's standard library, and may be copied into your program. It speaks the protocol of
@@ -28,7 +28,9 @@ _T = TypeVar("_T")
 
 
 class ClientError(Exception):
-    """The daemon said no, or nothing. ``str()`` is one sentence, ``hint`` is what to type, if that is known.
+    """The daemon refused, or did not answer.
+
+    ``str()`` is one sentence, and ``hint`` is what to type, if that is known.
 
     ``code`` is the exit status that the command ``enforcer`` would have: 7 if no daemon answers.
     """
@@ -55,17 +57,21 @@ class BadRequest(ClientError, ValueError, TypeError, OverflowError):
 
 
 class Lease:
-    """A lease that this node holds. It is given back at the end of ``with``, by :meth:`release`, or when this process
-    ends, in whatever way.
+    """A lease that this node holds.
 
-    ``token`` grows with each lease. What you write to may refuse whoever comes with a lower one than it has seen.
+    It is released at the end of ``with``, by :meth:`release`, or when this process ends, in whatever way.
+
+    ``token`` grows with each lease. What you write to may refuse a writer with a lower token than it has seen.
     """
 
     def __init__(self, client: Client, name: str, token: int) -> None:
         self.name, self.token, self._client = name, token, client
 
     def release(self) -> None:
-        """Give it back. Raises ClientError; enforcerd goes on trying then."""
+        """Release the lease.
+
+        Raises ClientError; enforcerd then keeps trying.
+        """
         self._client.ask("lease-release", name=self.name, token=self.token)
 
     def __enter__(self) -> Lease:
@@ -76,13 +82,16 @@ class Lease:
 
 
 class Client:
-    """Each question is a connection of its own, so threads may share one client."""
+    """Client of enforcerd.
+
+    Each request opens its own connection, so threads may share one client.
+    """
 
     def __init__(self, path: str = SOCKET) -> None:
         self.path = path
 
     def protocol(self) -> int:
-        """What the daemon understands: 1 or more for leases, 0 for a daemon that is older than them."""
+        """Return the daemon's protocol version: 1 or more with leases, 0 for an older daemon."""
         try:
             return _field(self.ask("hello"), "protocol", int)
         except ClientError as error:
@@ -91,9 +100,10 @@ class Client:
             raise
 
     def lease(self, name: str, *, wait: float = 0.0, stay: bool = False) -> Lease:
-        """Take the lease, and wait up to so many seconds for whoever has it. Raises ClientError, which says who.
+        """Take the lease, waiting up to ``wait`` seconds for its holder.
 
-        ``stay``: keep it when this process ends, until somebody gives it back.
+        With ``stay``, the lease is kept when this process ends, until somebody releases it. Raises ClientError, which
+        names the holder.
         """
         if not isinstance(wait, int | float):
             raise BadRequest(f"wait must be a number of seconds, not {wait!r}", code=2)
@@ -101,7 +111,10 @@ class Client:
         return Lease(self, name, _field(granted, "token", int))
 
     def leases(self) -> list[dict[str, Any]]:
-        """The leases for names of all nodes, as ``enforcer lease list --json`` shows them. Raises ClientError."""
+        """List the named leases of all nodes, as ``enforcer lease list --json`` shows them.
+
+        Raises ClientError.
+        """
         answer = self.ask("lease-list")
         if trouble := _field(answer, "trouble", str):
             raise ClientError(trouble, "enforcer status")
@@ -111,7 +124,10 @@ class Client:
         return leases
 
     def ask(self, verb: str, *, timeout: float = ANSWER_S, **fields: object) -> dict[str, Any]:
-        """Any verb of the daemon: the ``data`` of its answer. Raises ClientError."""
+        """Send any verb to the daemon, and return the ``data`` of its answer.
+
+        Raises ClientError.
+        """
         try:
             with self._asked({"verb": verb, **fields}, timeout) as connection, connection.makefile("rb") as answers:
                 line = answers.readline(_LONGEST)
@@ -125,10 +141,10 @@ class Client:
         return _field(answer, "data", dict)
 
     def events(self, *, now: bool = False) -> Iterator[dict[str, Any]]:
-        """What is mounted and leased on this node, then each event until the daemon ends. docs/events.md lists them.
+        """Yield what is mounted and leased on this node, then each event until the daemon ends.
 
-        ``now``: only what is in use now. Raises ClientError. If it ends, call it again: it begins with all that is in
-        use by then.
+        docs/events.md lists them. With ``now``, it yields only what is in use now. Raises ClientError. If it ends, call
+        it again: it begins with all that is in use by then.
         """
         try:
             with self._asked({"verb": "events", "now": now}, ANSWER_S) as connection:
@@ -143,7 +159,10 @@ class Client:
             raise _silent(error) from error
 
     def _parsed(self, line: bytes) -> dict[str, Any]:
-        """The object on one line. Raises BadAnswer."""
+        """Parse the object on one line.
+
+        Raises BadAnswer.
+        """
         try:
             answer = json.loads(line)
         except (ValueError, RecursionError):
@@ -155,7 +174,10 @@ class Client:
         raise BadAnswer("the answer is not enforcerd's", f"who listens at {self.path}?")
 
     def _asked(self, request: dict[str, object], timeout: float) -> socket.socket:
-        """A connection on which the answer will come. Raises OSError and BadRequest."""
+        """Send a request, and return the connection on which the answer will come.
+
+        Raises OSError and BadRequest.
+        """
         connection = socket.socket(socket.AF_UNIX)
         try:
             connection.settimeout(timeout)
@@ -171,7 +193,10 @@ class Client:
 
 
 def _field(answer: dict[str, Any], key: str, kind: type[_T]) -> _T:
-    """One value of an answer. Raises BadAnswer if it is missing or of another type."""
+    """Return one value of an answer.
+
+    Raises BadAnswer if it is missing or of another type.
+    """
     value = answer.get(key)
     if not isinstance(value, kind):
         raise _misshapen(key)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The record of every intent: built, chained, written, verified, and told to the caller who was refused.
+"""The audit log: builds, chains, writes and verifies records, and notifies refused callers.
 
-Nothing here is on the way of a verdict: whatever fails here is counted and said, and the verdict stands.
+Nothing here delays a verdict: any failure is counted and reported, and the verdict stands.
 """

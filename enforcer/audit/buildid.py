@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The build id of a calling program: which build it was, whatever its name and path claim.
+"""Read the build id of a calling program, which identifies it whatever its name and path.
 
-The program belongs to the caller, and so do its bytes and the filesystem they lie on. Therefore one worker
-thread does the reading: it may hang on a dead NFS server, and then build ids are missing and nothing else.
-At most 64 KiB are read. pyelftools parses the headers of what was read; its sections, dynamic tables and
-note types are not asked for, because a crafted file can make them cost minutes. Any failure is an empty
-build id.
+The program belongs to the caller, and so do its bytes and the filesystem they lie on. Therefore one worker thread does
+the reading: it may hang on a dead NFS server, and then build ids are missing and nothing else. At most 64 KiB are read.
+pyelftools parses the headers of what was read; its sections, dynamic tables and note types are not asked for, because a
+crafted file can make them cost minutes. Any failure is an empty build id.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-MOST_BYTES: Final = 64 * 1024
-_MOST_SEGMENTS = 64
-_MOST_NOTES = 256
+MAX_BYTES: Final = 64 * 1024
+_MAX_SEGMENTS = 64
+_MAX_NOTES = 256
 _NT_GNU_BUILD_ID = 3
-_CACHE = 512
+_CACHE_SIZE = 512
 _PROC = Path("/proc")
 
 
 def parse(image: bytes) -> str:
-    """The GNU build id in the first bytes of an ELF file, in hex, or ``""``. Never raises."""
+    """Return the GNU build id in the first bytes of an ELF file, in hex, or ``""``. Never raises."""
     try:
-        return _parse(image[:MOST_BYTES])
+        return _parse(image[:MAX_BYTES])
     except Exception:  # whatever pyelftools makes of a hostile file
         return ""
 
@@ -50,7 +49,7 @@ def _parse(image: bytes) -> str:
     structs.create_basic_structs()
     structs.create_advanced_structs()
     header = struct_parse(structs.Elf_Ehdr, stream)
-    for index in range(min(int(header["e_phnum"]), _MOST_SEGMENTS)):
+    for index in range(min(int(header["e_phnum"]), _MAX_SEGMENTS)):
         position = int(header["e_phoff"]) + index * int(header["e_phentsize"])
         segment = struct_parse(structs.Elf_Phdr, stream, stream_pos=position)
         if segment["p_type"] == "PT_NOTE":
@@ -63,7 +62,7 @@ def _parse(image: bytes) -> str:
 
 def _build_id_note(notes: bytes, order: str) -> str:
     offset = 0
-    for _ in range(_MOST_NOTES):
+    for _ in range(_MAX_NOTES):
         if offset + 12 > len(notes):
             break
         name_size, size, kind = struct.unpack_from(order + "III", notes, offset)
@@ -76,62 +75,68 @@ def _build_id_note(notes: bytes, order: str) -> str:
     return ""
 
 
-class Pending:
-    """A build id that is being read. ``value()`` never waits longer than ``patience`` after the request."""
+class PendingBuildId:
+    """A build id that is being read. ``value()`` waits until at most ``timeout`` after the request."""
 
-    def __init__(self, patience: float) -> None:
-        self._until = time.monotonic() + patience
+    def __init__(self, timeout: float) -> None:
+        self._deadline = time.monotonic() + timeout
         self._done = threading.Event()
         self._value = ""
 
-    def settle(self, value: str) -> None:
-        """The worker's answer."""
+    def set_result(self, value: str) -> None:
+        """Store the worker's result."""
         self._value = value
         self._done.set()
 
     def value(self) -> str:
-        """The build id, or ``""`` if it could not be read in time."""
-        self._done.wait(max(0.0, self._until - time.monotonic()))
+        """Return the build id, or ``""`` if it could not be read in time."""
+        self._done.wait(max(0.0, self._deadline - time.monotonic()))
         return self._value
 
 
-class BuildIds:
+class BuildIdReader:
     """Reads build ids of running programs in one worker thread, and remembers them by inode."""
 
-    def __init__(self, *, patience: float = 0.25, capacity: int = 64, proc: Path = _PROC) -> None:
-        self._patience = patience
+    def __init__(self, *, timeout: float = 0.25, capacity: int = 64, proc: Path = _PROC) -> None:
+        self._timeout = timeout
         self._proc = proc
-        self._queue: queue.Queue[tuple[Callable[[], str], Pending] | None] = queue.Queue(capacity)
-        self._known: OrderedDict[tuple[int, ...], str] = OrderedDict()
+        self._queue: queue.Queue[tuple[Callable[[], str], PendingBuildId] | None] = queue.Queue(capacity)
+        self._cache: OrderedDict[tuple[int, ...], str] = OrderedDict()
         self._thread: threading.Thread | None = None
 
-    def request(self, pid: int) -> Pending:
-        """Begin to read, and return at once. Ask while the caller waits: after its verdict it may be gone."""
-        return self._begin(partial(self._read, self._proc / f"{pid}/exe"))
+    def request(self, pid: int) -> PendingBuildId:
+        """Start reading a process's build id, and return at once.
 
-    def request_file(self, path: bytes, inode: int, size: int) -> Pending:
-        """The same for a caller that has not waited. In a container, its path may have meant another file."""
+        Call it while the caller waits: after its verdict it may be gone.
+        """
+        return self._submit(partial(self._read, self._proc / f"{pid}/exe"))
+
+    def request_file(self, path: bytes, inode: int, size: int) -> PendingBuildId:
+        """Start reading the build id by path, for a caller that has not waited.
+
+        In a container, its path may have meant another file.
+        """
 
         def read() -> str:
             here = Path(os.fsdecode(path))
             stat = here.stat()
             return self._read(here) if (stat.st_ino, stat.st_size) == (inode, size) else ""
 
-        return self._begin(read)
+        return self._submit(read)
 
-    def _begin(self, read: Callable[[], str]) -> Pending:
-        pending = Pending(self._patience)
+    def _submit(self, read: Callable[[], str]) -> PendingBuildId:
+        pending = PendingBuildId(self._timeout)
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="build-ids", daemon=True)
             self._thread.start()
         try:
             self._queue.put_nowait((read, pending))
         except queue.Full:
-            pending.settle("")
+            pending.set_result("")
         return pending
 
     def close(self) -> None:
-        """Let the worker end after what it is reading; it is not waited for, since it may hang."""
+        """Stop the worker after its current read, without waiting for it, since it may hang."""
         with contextlib.suppress(queue.Full):
             self._queue.put_nowait(None)
 
@@ -139,19 +144,19 @@ class BuildIds:
         while (job := self._queue.get()) is not None:
             read, pending = job
             try:
-                pending.settle(read())
+                pending.set_result(read())
             except Exception:  # the caller is gone, or its program cannot be read
-                pending.settle("")
+                pending.set_result("")
 
     def _read(self, program: Path) -> str:
         fd = os.open(program, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
         try:
             stat = os.fstat(fd)
             key = (stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
-            if key not in self._known:
-                self._known[key] = parse(os.pread(fd, MOST_BYTES, 0))
-                if len(self._known) > _CACHE:
-                    self._known.popitem(last=False)
-            return self._known[key]
+            if key not in self._cache:
+                self._cache[key] = parse(os.pread(fd, MAX_BYTES, 0))
+                if len(self._cache) > _CACHE_SIZE:
+                    self._cache.popitem(last=False)
+            return self._cache[key]
         finally:
             os.close(fd)

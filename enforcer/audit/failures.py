@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Keeps the arguments and the output of failed steps, commands and fence agents in a file that only root can read.
+"""A root-only file with the arguments and output of failed steps, commands and fence agents.
 
-They may hold a password, and records, Events and the journal have other readers. The file lies in the run directory,
-so it reaches no disk, and writing it keeps no verdict waiting.
+They may hold a password, and records, Events and the journal have other readers. The file lies in the run directory, so
+it reaches no disk, and writing it keeps no verdict waiting.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from enforcer.util.escape import for_terminal
 
 log = logging.getLogger(__name__)
 POINTER = "; root finds more in "
-_MOST_LINES = 100
-_MOST_CHARS = 8192  # of a line
+_MAX_LINES = 100
+_MAX_LINE_CHARS = 8192  # of a line
 
 
-class Failures:
+class FailureLog:
     """The file ``failures.log`` of a run directory."""
 
     def __init__(self, run_dir: Path) -> None:
         self._file = run_dir / "failures.log"
 
-    def keep(self, text: str) -> str:
+    def append(self, text: str) -> str:
         """Add a line, and return the clause that points to it. A failure that repeats keeps only its last line."""
-        text = for_terminal(text, _MOST_CHARS)
+        text = for_terminal(text, _MAX_LINE_CHARS)
         lines = []
         with contextlib.suppress(OSError):
             lines = self._file.read_text("utf-8", "replace").splitlines()
         lines = [line for line in lines if line.partition(" ")[2] != text]
         lines.append(f"{stamp(datetime.now(UTC))} {text}")
         try:
-            atomic_file.write(self._file, "\n".join(lines[-_MOST_LINES:]) + "\n", mode=0o600)
+            atomic_file.write(self._file, "\n".join(lines[-_MAX_LINES:]) + "\n", mode=0o600)
         except OSError as error:
             log.error("%s cannot be written: %s", self._file, error.strerror)
             return ""

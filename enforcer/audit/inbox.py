@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Notes of commands that wait beside the log, each in a hidden file.
+"""Inbox for the audit notes of commands: one hidden file per note, beside the log.
 
 The hash chain allows one writer. That is the daemon while it runs, and otherwise the command that holds ``LOCK``.
 """
@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.linux.files import atomic_file
 from enforcer.util.escape import to_json
 
@@ -21,14 +21,14 @@ LOCK_S = 3.0
 
 
 def put(log_dir: Path, note: Mapping[str, object]) -> None:
-    """Leave a note. Raises OSError."""
+    """Put a note into the inbox. Raises OSError."""
     log_dir.mkdir(parents=True, exist_ok=True, mode=0o750)
     atomic_file.write(log_dir / f".{time.time_ns():020}-{os.getpid()}.note", to_json(note), mode=0o600, durable=True)
 
 
-def empty(log_dir: Path, write: Callable[[dict[str, object]], None]) -> None:
+def drain(log_dir: Path, write: Callable[[dict[str, object]], None]) -> None:
     """Pass each note to ``write``, oldest first. A note stays if that raises. Raises OSError."""
     for file in sorted(log_dir.glob(".*.note")):
-        if note := Record.parse(file.read_bytes()):
+        if note := AuditRecord.parse(file.read_bytes()):
             write(dict(note.raw))
         file.unlink()

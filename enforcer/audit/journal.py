@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A second place for refusals: one datagram to the journal, in its native protocol.
+"""Send refusals to the systemd journal too, as one datagram in its native protocol.
 
-An administrator who sees "Device or resource busy" looks into the journal first. The datagram also carries
-the hash of the log's line, so that a log which was rewritten as a whole no longer agrees with the journal.
-A journal that is absent or slow is counted, never waited for.
+An administrator who sees "Device or resource busy" looks into the journal first. The datagram also carries the hash of
+the log's line, so that a log which was rewritten as a whole no longer agrees with the journal. A journal that is absent
+or slow is counted, never waited for.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.model.events import LEASE_GONE
 from enforcer.model.intent import Effect
 from enforcer.util.escape import for_terminal
@@ -30,8 +30,8 @@ _WARNING, _NOTICE, _INFO = "4", "5", "6"
 _FIELD_LIMIT = 1024
 
 
-def fields(record: Record, message: str, line_digest: str = "") -> dict[str, str]:
-    """The journal's fields of a record; empty for a permit and for a lease that was given back, which are no news."""
+def fields(record: AuditRecord, message: str, line_digest: str = "") -> dict[str, str]:
+    """Return the journal fields of a record; empty for a permit or a released lease."""
     if record.effect == Effect.PERMIT or (record.kind == LEASE_GONE and record.raw.get("until")):
         return {}
     if record.effect == Effect.REFUSE:
@@ -67,7 +67,10 @@ def fields(record: Record, message: str, line_digest: str = "") -> dict[str, str
 
 
 def encode(entry: Mapping[str, str]) -> bytes:
-    """The native protocol. Values are escaped to one line each, so its binary form is never needed."""
+    """Encode an entry in the journal's native protocol.
+
+    Values are escaped to one line each, so its binary form is never needed.
+    """
     lines = (f"{key}={for_terminal(value, _FIELD_LIMIT)}\n" for key, value in entry.items())
     return "".join(lines).encode("utf-8")
 
@@ -96,7 +99,7 @@ class Journal:
             self.sent += 1
 
     def close(self) -> None:
-        """Let go of the socket."""
+        """Close the socket."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None

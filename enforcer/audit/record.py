@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The audit record: what one intent wanted, what was answered, and everything that explains the answer.
+"""Build the audit record of a request: what was asked, the verdict, and all that explains it.
 
-It is a plain dict, because it lives as a line of JSON: written by this version, read by the next. Every
-string in it is escaped when it is built, so that no reader of the log, ours or not, can be fooled by a
-device label.
+It is a plain dict, because it lives as a line of JSON: written by this version, read by the next. Every string in it is
+escaped when it is built, so that no reader of the log, ours or not, can be fooled by a device label.
 """
 
 from __future__ import annotations
@@ -29,19 +28,22 @@ MAX_RESOURCES: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The node in this boot, as every record of it says."""
+    """The node and boot id that every record carries."""
 
     node: str
     boot_id: str
 
 
 def event_id(boot_id: str, number: int) -> str:
-    """``E-1a2b3c-17``: short enough to type, unique enough to be looked up in the logs of a cluster."""
+    """Return an event id such as ``E-1a2b3c-17``.
+
+    It is short enough to type, and unique enough to be looked up in the logs of a cluster.
+    """
     return f"E-{boot_id.replace('-', '')[:6]}-{number}"
 
 
 def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | None = None) -> dict[str, object]:
-    """The record of one intent. ``seq`` and ``prev`` are given by the log when the line is written."""
+    """Build the record of one intent. The log sets ``seq`` and ``prev`` when it writes the line."""
     now_ns = boot_ns()
     record = _head(origin, intent.id, str(intent.kind), now_ns, at)
     source = without_login(intent.source, cut=intent.source_cut)
@@ -93,7 +95,7 @@ def notice(
     number: int = 0,
     at: datetime | None = None,
 ) -> dict[str, object]:
-    """A record that no caller caused: ``start``, ``reload``, ``conflict``, ``gap``."""
+    """Build a record that no caller caused: ``start``, ``reload``, ``conflict``, ``gap``."""
     record = _head(origin, number, for_terminal(kind), boot_ns(), at)
     record["reason"] = for_terminal(reason, 1024)
     for key, value in (facts or {}).items():
@@ -103,12 +105,12 @@ def notice(
 
 
 def errno_name(number: int) -> str:
-    """``EBUSY`` for 16, empty for 0, the number itself for one that has no name."""
+    """Return an errno's name: ``EBUSY`` for 16, empty for 0, the number if it has no name."""
     return errno_names.errorcode.get(number, str(number)) if number else ""
 
 
 def stamp(at: datetime) -> str:
-    """RFC 3339 in UTC with milliseconds."""
+    """Format a time as RFC 3339 in UTC with milliseconds."""
     return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -178,9 +180,9 @@ def _device(intent: Intent) -> dict[str, object] | None:
 
 
 def _judged(judged: Judged, *, source_cut: bool) -> dict[str, object]:
-    """Without what is empty."""
+    """Build the ``judged`` object, without its empty values."""
     devices = [
-        _filled(
+        _non_empty(
             resources=_strings(device.resources, MAX_RESOURCES),
             aliases=_strings(device.aliases, 4 * MAX_RESOURCES),
             seen_by=_strings(sorted(seen_by), MAX_ALIASES),  # it only matters whether there is one
@@ -193,18 +195,18 @@ def _judged(judged: Judged, *, source_cut: bool) -> dict[str, object]:
         )
         for device, seen_by in judged.devices[:MAX_RESOURCES]
     ]
-    more = _filled(
+    more = _non_empty(
         devices=devices, unresolved=for_terminal(judged.unresolved), alone=judged.alone, source_cut=source_cut
     )
     return {"verdict": judged.verdict, "mode": judged.mode, **more}
 
 
-def _filled(**values: object) -> dict[str, object]:
+def _non_empty(**values: object) -> dict[str, object]:
     return {key: value for key, value in values.items() if value}
 
 
-def _strings(values: Iterable[object], most: int) -> list[str]:
-    return [for_terminal(str(value)) for value in values][:most]
+def _strings(values: Iterable[object], limit: int) -> list[str]:
+    return [for_terminal(str(value)) for value in values][:limit]
 
 
 def _latency(intent: Intent, verdict: Verdict, now_ns: int) -> dict[str, int]:

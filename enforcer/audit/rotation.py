@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which files beside a log belong to it, and in which order.
+"""Recognise and order the rotated files and copies of a log.
 
 logrotate(8) puts a number or a date behind the name, or with ``extension`` before its suffix. The daemon sets a full
 log aside as ``.full``. People leave copies such as ``.bak``.
@@ -17,8 +17,8 @@ _DATED: Final = re.compile(r"-(20[0-9]{2}(?:0[1-9]|1[0-2])[0-3][0-9])((?:\.[A-Za
 _COUNTER: Final = r"\.[0-9]+|[-_.][0-9][-_.0-9WT]{5,}|[0-9]{4}[-_.0-9WT]{4,}"
 
 
-def ending(log: Path, name: str) -> str:
-    """What a file's name has beyond that of the log; empty if the file does not belong to it."""
+def rotation_suffix(log: Path, name: str) -> str:
+    """Return what a file's name adds to that of the log; empty if the file does not belong to it."""
     if not name.startswith(log.stem):
         return ""
     if found := re.fullmatch(rf"{re.escape(log.name)}([-_.~].*|[0-9]{{4}}[-_.0-9]{{2}}.*)", name):
@@ -28,14 +28,14 @@ def ending(log: Path, name: str) -> str:
 
 
 def is_rotated(log: Path, file: Path) -> bool:
-    """Whether logrotate or the daemon has named it, so that it must hold records."""
-    return re.match(r"[-_.]?[0-9]|\.full|.*[0-9]{6}", ending(log, file.name)) is not None
+    """Return True if logrotate or the daemon has named the file, so that it must hold records."""
+    return re.match(r"[-_.]?[0-9]|\.full|.*[0-9]{6}", rotation_suffix(log, file.name)) is not None
 
 
-def in_order(log: Path, others: Sequence[Path], age: Callable[[Path], tuple[str, int]]) -> list[Path]:
-    """Sort oldest first. Names of one scheme tell the order; otherwise ``age`` has to look into each file."""
+def sort_oldest_first(log: Path, others: Sequence[Path], age: Callable[[Path], tuple[str, int]]) -> list[Path]:
+    """Sort files oldest first: by name if they follow one scheme, else by ``age``, which reads them."""
     for scheme, sign in ((_NUMBERED, -1), (_DATED, 1)):
-        found = {file: fit for file in others if (fit := scheme.fullmatch(ending(log, file.name)))}
+        found = {file: fit for file in others if (fit := scheme.fullmatch(rotation_suffix(log, file.name)))}
         if len({fit[1] for fit in found.values()}) == len(others) and len({x[2] for x in found.values()} - {""}) < 2:
             return sorted(others, key=lambda file: sign * int(found[file][1]))
     # Of two files that begin alike, a copy or a half-packed one is the shorter.

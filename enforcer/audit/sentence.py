@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One intent in one sentence: for the caller's terminal, for the journal, for ``explain``."""
+"""Describe a request in one sentence, for the caller's terminal, the journal and ``explain``."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from datetime import datetime, tzinfo
 from typing import Final
 
-from enforcer.audit.read.view import HolderView, Record, parse_time
-from enforcer.audit.signed import signed
+from enforcer.audit.read.view import AuditRecord, HolderView, parse_time
+from enforcer.audit.signed import with_user
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import is_change
 from enforcer.model.intent import Effect
@@ -30,17 +30,21 @@ _DONE = {
 }
 
 
-def sentence(record: Record, zone: tzinfo | None = None) -> str:
-    """``/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)``, without a full stop."""
+def describe_record(record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Describe a record in one sentence, without a full stop.
+
+    Example: ``/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)``.
+    """
     if not record.effect:
-        return signed(for_terminal(record.reason or record.kind, LIMIT), json_fields.text(record.raw, "user"))
+        return with_user(for_terminal(record.reason or record.kind, LIMIT), json_fields.text(record.raw, "user"))
     done = _DONE.get(record.kind, "done")
     name = for_terminal(record.device_name or "the device", 160)
     if record.effect == Effect.PERMIT:
         return f"{name} {done}"
-    if record.effect == Effect.REFUSE and record.holder and record.device and _is_of_lvm(record.device.resources):
-        return for_terminal(in_zone(record.reason, zone), LIMIT)  # it names the volume, which says more than the disk
-    cause = clause(record, zone)
+    if record.effect == Effect.REFUSE and record.holder and record.device and _has_lvm_change(record.device.resources):
+        # It names the volume, which says more than the disk.
+        return for_terminal(localize_times(record.reason, zone), LIMIT)
+    cause = describe_cause(record, zone)
     if record.device_name not in cause:
         pools = f" ({record.holder.pools})" if record.holder and record.holder.pools else ""
         cause = f"{name}{pools} {cause}" if record.holder else f"{name}: {cause}"
@@ -50,46 +54,49 @@ def sentence(record: Record, zone: tzinfo | None = None) -> str:
     return f"{for_terminal(cause, LIMIT - 80)}; {ending}"
 
 
-def _is_of_lvm(resources: Iterable[str]) -> bool:
+def _has_lvm_change(resources: Iterable[str]) -> bool:
     return any(is_change(ResourceId.parse(each)) for each in resources)
 
 
-def clause(record: Record, zone: tzinfo | None = None) -> str:
-    """Why, in a few words: the holder if there is one, else the reason as daemon or rule gave it."""
+def describe_cause(record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Describe the cause briefly: the holder if there is one, else the recorded reason."""
     name = record.device_name
     if record.holder is None or (name and name in record.reason):
-        return in_zone(record.reason, zone) or "no reason was recorded"
+        return localize_times(record.reason, zone) or "no reason was recorded"
     holder = record.holder
     if holder.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE):
         return f"is held by {holder.node}, which is gone but may still write"
     if holder.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT):
         return f"is still held by {holder.node}, which is {holder.liveness}"
     program = f", taken by {holder.program}" if holder.program else ""
-    return f"is in use on {holder.node}{since(holder, record, zone)}{program}"
+    return f"is in use on {holder.node}{describe_since(holder, record, zone)}{program}"
 
 
-def since(holder: HolderView, record: Record, zone: tzinfo | None = None) -> str:
-    """`` since 12:03``, with the day if it was not the day of the record."""
-    began = local(parse_time(holder.since), zone)
+def describe_since(holder: HolderView, record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Return `` since 12:03``, with the day if it was not the day of the record."""
+    began = to_local_time(parse_time(holder.since), zone)
     if began is None:
         return ""
-    now = local(record.when, zone)
+    now = to_local_time(record.when, zone)
     same_day = now is not None and began.date() == now.date()
     return f" since {began:%H:%M}" if same_day else f" since {began:%Y-%m-%d %H:%M}"
 
 
-def in_zone(text: str, zone: tzinfo | None = None) -> str:
-    """Times that a rule's message or the store wrote in UTC, as the reader's own: one text, one time zone."""
+def localize_times(text: str, zone: tzinfo | None = None) -> str:
+    """Convert the UTC times in a text to the reader's time zone.
 
-    def told(found: re.Match[str]) -> str:
-        at = local(parse_time(found[0]), zone)
+    A rule's message or the store may have written them, and one text should have one time zone.
+    """
+
+    def localize(found: re.Match[str]) -> str:
+        at = to_local_time(parse_time(found[0]), zone)
         return f"{at:%Y-%m-%d %H:%M:%S}" if at else found[0]
 
-    return _UTC.sub(told, text) if "Z" in text else text
+    return _UTC.sub(localize, text) if "Z" in text else text
 
 
-def local(at: datetime | None, zone: tzinfo | None = None) -> datetime | None:
-    """In the reader's time zone; None for what no calendar holds."""
+def to_local_time(at: datetime | None, zone: tzinfo | None = None) -> datetime | None:
+    """Convert a time to the reader's time zone; None if it is out of range."""
     try:
         return at.astimezone(zone) if at else None
     except (OverflowError, ValueError, OSError):

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tell the refused caller why, in one line on its own terminal.
+"""Notify a refused caller of the reason, in one line on its own terminal.
 
-mount(8) can only print what errno says, and EBUSY says "already mounted or mount point busy". So the line
-goes to the caller's standard error, if that is a terminal. The process belongs to somebody else: it is held
-by a descriptor of its /proc directory (a pid that was reused meanwhile gives ESRCH), its start time is
-compared, and its fd 2 is looked at through O_PATH before it is opened: opening anything but a terminal
-could arm a watchdog or wake a tape drive. We may open any terminal, and the caller may not: so nothing is
-written unless its own descriptor is open for writing. The result is ignored: whoever does not read it can
-ask ``enforcer explain``.
+mount(8) can only print what errno says, and EBUSY says "already mounted or mount point busy". So the line goes to the
+caller's standard error, if that is a terminal. The process belongs to somebody else: it is held by a descriptor of its
+/proc directory (a pid that was reused meanwhile gives ESRCH), its start time is compared, and its fd 2 is looked at
+through O_PATH before it is opened: opening anything but a terminal could arm a watchdog or wake a tape drive. We may
+open any terminal, and the caller may not: so nothing is written unless its own descriptor is open for writing. The
+result is ignored: whoever does not read it can ask ``enforcer explain``.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from datetime import tzinfo
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.read.view import Record
-from enforcer.audit.sentence import sentence
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.sentence import describe_record
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.processes import process
 from enforcer.util.escape import for_terminal
@@ -31,55 +30,55 @@ _TTY_MAJORS: Final = frozenset({4, 166, 188, 204, 229, *range(136, 144)})
 _CONSOLE: Final = (5, 1)  # not the rest of major 5: /dev/ptmx would open a new terminal
 
 
-def line(record: Record, zone: tzinfo | None = None) -> str:
-    """What the caller reads: one line, escaped, ending in the command that tells more."""
-    text = f"enforcer: {sentence(record, zone)}."
+def format_refusal(record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Format the line for the caller: escaped, and ending in the command that shows more."""
+    text = f"enforcer: {describe_record(record, zone)}."
     if record.id:
         text += f" Event {record.id}: enforcer explain {record.id}"
     return for_terminal(text, _LIMIT)
 
 
 def start_ticks(task: int, proc: Path = _PROC) -> int:
-    """When a task began (field 22 of its stat), to be asked while it waits; 0 if it is gone."""
+    """Return a task's start time (field 22 of its stat); 0 if it is gone. Call it while it waits."""
     try:
         return process.stat(task, proc).start_ticks
     except (OSError, ValueError):
         return 0
 
 
-def tell(task: int, began: int, text: str, *, proc: Path = _PROC) -> bool:
-    """Write one line to fd 2 of ``task`` (a pid or tid) if it is a terminal and the task began at ``began``.
+def notify_caller(task: int, started: int, text: str, *, proc: Path = _PROC) -> bool:
+    """Write one line to fd 2 of ``task``, if that is a terminal and the task started at ``started``.
 
-    Never raises and never waits for output to drain; True if something was written. Opening a serial line
-    may wait for its lock: call it from a worker thread.
+    ``task`` is a pid or tid. Never raises and never waits for output to drain; True if something was written. Opening a
+    serial line may wait for its lock: call it from a worker thread.
     """
     try:
         directory = os.open(proc / str(task), os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError:
         return False
     try:
-        return _tell(directory, began, text)
+        return _write_to_stderr(directory, started, text)
     except (OSError, ValueError):
         return False
     finally:
         os.close(directory)
 
 
-def _tell(directory: int, began: int, text: str) -> bool:
+def _write_to_stderr(directory: int, started: int, text: str) -> bool:
     fd = os.open("stat", os.O_RDONLY | os.O_CLOEXEC, dir_fd=directory)
     try:
-        if not began or process.parse_stat(os.read(fd, 4096)).start_ticks != began:
+        if not started or process.parse_stat(os.read(fd, 4096)).start_ticks != started:
             return False
     finally:
         os.close(fd)
-    seen = os.open("fd/2", os.O_PATH | os.O_CLOEXEC, dir_fd=directory)
+    path_fd = os.open("fd/2", os.O_PATH | os.O_CLOEXEC, dir_fd=directory)
     try:
-        if not _is_terminal(cached_stat(seen)) or not _is_written_to(directory, seen):
+        if not _is_terminal(cached_stat(path_fd)) or not _is_open_for_writing(directory, path_fd):
             return False
         # Through our own descriptor: what was looked at is what is opened, whatever becomes of their fd 2.
-        fd = os.open(f"/proc/self/fd/{seen}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
+        fd = os.open(f"/proc/self/fd/{path_fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
     finally:
-        os.close(seen)
+        os.close(path_fd)
     try:
         if not os.isatty(fd):
             return False
@@ -88,24 +87,24 @@ def _tell(directory: int, began: int, text: str) -> bool:
         os.close(fd)
 
 
-def _is_written_to(directory: int, seen: int) -> bool:
-    """True if fd 2 in this /proc directory is open for writing, and is the file that we have open as ``seen``.
+def _is_open_for_writing(directory: int, path_fd: int) -> bool:
+    """Return True if fd 2 in this /proc directory is open for writing, and is our ``path_fd``.
 
     It may have changed since that was opened, so mount and inode are compared. With O_PATH the access mode is 0.
     """
     fd = os.open("fdinfo/2", os.O_RDONLY | os.O_CLOEXEC, dir_fd=directory)
     try:
-        theirs = _fields(os.read(fd, 4096))
+        theirs = _parse_fdinfo(os.read(fd, 4096))
     finally:
         os.close(fd)
-    ours = _fields(Path(f"/proc/self/fdinfo/{seen}").read_bytes())
+    ours = _parse_fdinfo(Path(f"/proc/self/fdinfo/{path_fd}").read_bytes())
     if any(theirs.get(name) != ours.get(name) for name in (b"mnt_id", b"ino")):
         return False
     return int(theirs.get(b"flags", b"0"), 8) & os.O_ACCMODE in (os.O_WRONLY, os.O_RDWR)
 
 
-def _fields(info: bytes) -> dict[bytes, bytes]:
-    """proc_pid_fdinfo(5)"""
+def _parse_fdinfo(info: bytes) -> dict[bytes, bytes]:
+    """Parse a file in the format of proc_pid_fdinfo(5)."""
     return {name: value.strip() for name, _, value in (line.partition(b":") for line in info.split(b"\n"))}
 
 

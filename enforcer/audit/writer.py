@@ -23,13 +23,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.buildid import Pending
+from enforcer.audit.buildid import PendingBuildId
 from enforcer.audit.chain import Tail, digest, first_record, read_tail, rotated_tail
 from enforcer.audit.journal import Journal, fields
 from enforcer.audit.read.before import KEY as BEFORE
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import GAP, Origin, notice
-from enforcer.audit.sentence import sentence
+from enforcer.audit.sentence import describe_record
 from enforcer.linux.files import room
 from enforcer.linux.presence import exists
 from enforcer.model.disks.resource import UseKind
@@ -41,17 +41,17 @@ from enforcer.util.plural import counted
 log = logging.getLogger(__name__)
 LOG: Final = Path(AUDIT_LOG)
 FULL_BYTES = 128 << 20  # more than logrotate leaves in a file (tools/shipped/systemd/logrotate.conf)
-ASIDE = ".full"  # what the name of the file that is set aside ends in
+FULL_SUFFIX = ".full"  # what the name of the file that is set aside ends in
 _RETRY_S = 1.0  # how often a gap record is tried while nothing else is submitted
 _BURST_S = 0.2  # LVM loads hundreds of tables. To wake the log's thread for each would hold up the next
 _FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 Follower = Callable[[Mapping[str, object]], None]
-_Job = tuple[dict[str, object], Pending | None]
+_Job = tuple[dict[str, object], PendingBuildId | None]
 
 
 class AuditLog:
-    """The log of one node. Every method may be called from any thread; none raises for a disk's sake."""
+    """The audit log of one node. Any thread may call any method; none raises on a disk error."""
 
     def __init__(
         self,
@@ -63,14 +63,14 @@ class AuditLog:
         capacity: int = 4096,
     ) -> None:
         self._path = path
-        self._aside = path.with_name(path.name + ASIDE)
+        self._aside = path.with_name(path.name + FULL_SUFFIX)
         self._origin = origin
         self._group = group  # may read the log; without one it is for root alone
         self._journal = journal
         self._queue: queue.Queue[_Job | None] = queue.Queue(capacity)
         self._lock = threading.Lock()  # guards the three below
         self._lost = 0
-        self._why: list[str] = []
+        self._loss_reasons: list[str] = []
         self._follows = ""  # digest of the last line before records that were dropped
         self._followers: list[Follower] = []
         self._counts = {"written": 0, "lost": 0, "write_errors": 0, "gaps": 0, "followers_dropped": 0}
@@ -83,22 +83,21 @@ class AuditLog:
         self._thread = threading.Thread(target=self._work, name="audit-log", daemon=True)
         self._thread.start()
 
-    def submit(self, record: dict[str, object], build_id: Pending | None = None) -> None:
-        """Hand over a record. The log owns it from now on; it fills in ``seq``, ``prev`` and the build id."""
+    def submit(self, record: dict[str, object], build_id: PendingBuildId | None = None) -> None:
+        """Queue a record. The log owns it from now on, and fills in ``seq``, ``prev`` and the build id."""
         if self._closing:
             return
         try:
             self._queue.put_nowait((record, build_id))
         except queue.Full:
-            self._lose(1, "the queue was full")
+            self._count_lost(1, "the queue was full")
         if not _comes_in_bursts(record):
             self._urgent.set()
 
     def subscribe(self, follower: Follower) -> Callable[[], None]:
-        """Call ``follower`` with every record from now on, in the log's thread; returns what ends it.
+        """Call ``follower`` with every new record, in the log's thread. Return a function to unsubscribe.
 
-        A follower must hand the record on and return (``loop.call_soon_threadsafe``); one that raises is
-        dropped.
+        A follower must hand the record on and return (``loop.call_soon_threadsafe``); one that raises is dropped.
         """
         with self._lock:
             self._followers.append(follower)
@@ -110,16 +109,16 @@ class AuditLog:
         return unsubscribe
 
     def reopen(self) -> None:
-        """Open the file anew before the next record (SIGHUP). A renamed file is noticed without it."""
+        """Reopen the file before the next record (SIGHUP). A renamed file is noticed without it."""
         self._reopen = True
 
-    def why_losing(self) -> str:
-        """Tell why records are lost; "" as soon as a gap record has been written for them."""
+    def loss_reason(self) -> str:
+        """Return why records are being lost; "" once a gap record has been written for them."""
         with self._lock:
-            return ("; ".join(self._why) or "it cannot be written") if self._lost else ""
+            return ("; ".join(self._loss_reasons) or "it cannot be written") if self._lost else ""
 
     def counters(self) -> dict[str, int]:
-        """What was written and lost since the start."""
+        """Return the counts of written and lost records since the start."""
         with self._lock:
             counts = dict(self._counts)
         if self._journal:
@@ -127,7 +126,7 @@ class AuditLog:
         return counts
 
     def close(self, timeout: float = 5.0) -> bool:
-        """Write what is queued and end. False if it could not be done in time."""
+        """Write what is queued and stop. Return False on a timeout."""
         self._closing = True
         self._urgent.set()
         try:
@@ -144,54 +143,54 @@ class AuditLog:
             try:
                 job = self._queue.get(timeout=_RETRY_S if self._lost or self.is_overflowing else None)
             except queue.Empty:
-                self._ready()
+                self._ensure_writable()
                 continue
             if job is None:
                 break
             try:
                 self._handle(*job)
                 if _comes_in_bursts(job[0]):
-                    self._gather()
+                    self._wait_for_burst()
             except Exception as error:  # a record that cannot be encoded must not end the log
-                self._lose(1, f"{type(error).__name__}: {error}")
+                self._count_lost(1, f"{type(error).__name__}: {error}")
         if self._lost:
-            self._ready()
+            self._ensure_writable()
         self._close_file()
         if self._journal:
             self._journal.close()
 
-    def _gather(self) -> None:
-        """Let more records of a burst come before the next is written."""
+    def _wait_for_burst(self) -> None:
+        """Wait for more records of a burst before the next is written."""
         self._urgent.clear()
         if self._queue.empty() and not self._closing:
             self._urgent.wait(_BURST_S)
 
-    def _handle(self, record: dict[str, object], build_id: Pending | None) -> None:
+    def _handle(self, record: dict[str, object], build_id: PendingBuildId | None) -> None:
         caller = record.get("caller")
         if build_id is not None and isinstance(caller, dict):
             caller["build_id"] = build_id.value()
-        line_digest = self._append(record) if self._ready() else ""
+        line_digest = self._append(record) if self._ensure_writable() else ""
         if not line_digest:
-            self._lose(1, "")
+            self._count_lost(1, "")
         self._publish(record, line_digest)
-        if line_digest and _must_last(record):
+        if line_digest and _needs_fsync(record):
             with contextlib.suppress(OSError):
                 os.fsync(self._fd)
 
-    def _ready(self) -> bool:
-        """Whether the log can be written, and everything lost so far has been said in it."""
+    def _ensure_writable(self) -> bool:
+        """Open the log if needed, and write a gap record for all losses. Return True on success."""
         try:
-            if self._tail is None or self._reopen or self._moved():
+            if self._tail is None or self._reopen or self._was_moved():
                 self._open()
             elif os.fstat(self._fd).st_size >= FULL_BYTES:
-                self._make_room()
+                self._free_space()
             self.is_overflowing = self.is_overflowing and exists(self._aside)
         except OSError as error:
-            self._failed(error)
+            self._on_write_error(error)
             return False
         tail = self._tail
         with self._lock:
-            lost, why = self._lost, list(self._why)
+            lost, why = self._lost, list(self._loss_reasons)
         if tail is None or not (lost or tail.damaged):
             return tail is not None
         facts: dict[str, object] = {"lost": lost}
@@ -209,13 +208,13 @@ class AuditLog:
         self._follows = ""
         with self._lock:
             self._lost -= lost
-            self._why = self._why if self._lost else []
+            self._loss_reasons = self._loss_reasons if self._lost else []
             self._counts["gaps"] += 1
         self._publish(gap, line_digest)
         return True
 
-    def _make_room(self) -> None:
-        """Nobody has rotated the file in time. Raises OSError."""
+    def _free_space(self) -> None:
+        """Set a full file aside, or empty it if one is aside already. Raises OSError."""
         if not exists(self._aside):
             self._path.rename(self._aside)
             self._open()
@@ -228,29 +227,29 @@ class AuditLog:
         count = self._tail.seq - dropped.seq + (dropped.lost if before else 1)
         self._follows = str(before or dropped.prev)
         self.is_overflowing = True
-        self._lose(count, f"the log had reached {FULL_BYTES >> 20} MiB")
-        self._tail = Tail(self._tail.prev, self._tail.seq, before=self._tail.before.and_bytes(-size))
+        self._count_lost(count, f"the log had reached {FULL_BYTES >> 20} MiB")
+        self._tail = Tail(self._tail.prev, self._tail.seq, before=self._tail.before.plus_bytes(-size))
 
     def _append(self, record: dict[str, object]) -> str:
-        """One record, one write(2). Returns the digest of the line, or nothing if it is not in the log."""
+        """Write one record with one write(2). Return the line's digest, or "" if that failed."""
         tail = self._tail or Tail()
         record["seq"] = tail.seq + 1
         record["prev"] = tail.prev
         start = b"\n" if tail.torn else b""
-        before = tail.before.and_bytes(len(start))
-        record[BEFORE] = before.told()
+        before = tail.before.plus_bytes(len(start))
+        record[BEFORE] = before.as_json()
         line = to_json(record).encode("ascii")
         text = start + line + b"\n"
         try:
             written = os.write(self._fd, text)
         except OSError as error:
-            self._failed(error)
+            self._on_write_error(error)
             return ""
         if written < len(text) - 1:
-            self._failed(OSError("a line was written in part"))
-            self._tail = _after_part(tail, text[:written], start)
+            self._on_write_error(OSError("a line was written in part"))
+            self._tail = _tail_after_partial_write(tail, text[:written], start)
             return ""
-        known = before.and_record(record.get("time"), written - len(start))
+        known = before.plus_record(record.get("time"), written - len(start))
         self._tail = Tail(digest(line), tail.seq + 1, torn=written < len(text), before=known)
         with self._lock:
             self._counts["written"] += 1
@@ -258,8 +257,8 @@ class AuditLog:
 
     def _publish(self, record: Mapping[str, object], line_digest: str) -> None:
         if self._journal and record.get("effect") != Effect.PERMIT:  # most records are permits, and no news
-            view = Record.of(record)
-            self._journal.send(fields(view, sentence(view), line_digest))
+            view = AuditRecord.from_json(record)
+            self._journal.send(fields(view, describe_record(view), line_digest))
         with self._lock:
             followers = list(self._followers)
         for follower in followers:
@@ -294,8 +293,8 @@ class AuditLog:
         self._reopen = False
         self._tail = tail if self._tail is None else replace(self._tail, torn=tail.torn)
 
-    def _moved(self) -> bool:
-        """Whether the path no longer leads to the open file, as after logrotate's rename."""
+    def _was_moved(self) -> bool:
+        """Return True if the path no longer leads to the open file, as after logrotate's rename."""
         try:
             there, here = self._path.lstat(), os.fstat(self._fd)
         except OSError:
@@ -307,26 +306,26 @@ class AuditLog:
             os.close(self._fd)
             self._fd = -1
 
-    def _failed(self, error: OSError) -> None:
-        if room.lack_in(error):
+    def _on_write_error(self, error: OSError) -> None:
+        if room.find_space_error(error):
             log.error("audit records are lost: %s", OSError(error.errno, error.strerror, str(self._path)))
         with self._lock:
             self._counts["write_errors"] += 1
-            self._note(error.strerror or str(error))
+            self._add_loss_reason(error.strerror or str(error))
 
-    def _lose(self, count: int, why: str) -> None:
+    def _count_lost(self, count: int, why: str) -> None:
         with self._lock:
             self._lost += count
             self._counts["lost"] += count
-            self._note(why)
+            self._add_loss_reason(why)
 
-    def _note(self, why: str) -> None:
-        if why and why not in self._why and len(self._why) < 8:
-            self._why.append(why)
+    def _add_loss_reason(self, why: str) -> None:
+        if why and why not in self._loss_reasons and len(self._loss_reasons) < 8:
+            self._loss_reasons.append(why)
 
 
-def _must_last(record: Mapping[str, object]) -> bool:
-    """Tell whether a record belongs to an emergency, which often ends with a power cut."""
+def _needs_fsync(record: Mapping[str, object]) -> bool:
+    """Return True if a record belongs to an emergency, which often ends with a power cut."""
     return "user" in record or record.get("kind") in ("conflict", "start")
 
 
@@ -334,9 +333,9 @@ def _comes_in_bursts(record: Mapping[str, object]) -> bool:
     return record.get("kind") == UseKind.DM_LOAD and record.get("effect") == Effect.PERMIT
 
 
-def _after_part(tail: Tail, part: bytes, start: bytes) -> Tail:
-    """Where the log ends after a write that a full disk cut short."""
-    line, before = part[len(start) :], tail.before.and_bytes(len(part))
+def _tail_after_partial_write(tail: Tail, part: bytes, start: bytes) -> Tail:
+    """Return the end of the log after a write that a full disk cut short."""
+    line, before = part[len(start) :], tail.before.plus_bytes(len(part))
     if not line:
         return replace(tail, torn=tail.torn and not part, before=before)
     after = tail.after if tail.damaged else tail.prev

@@ -14,29 +14,32 @@ from enforcer.boot.fstab.tables import EARLY_TARGET
 from enforcer.linux.systemd import IDLE, PULLS_IN
 
 _CIB = "var/lib/pacemaker/cib/cib.xml"
-_OF_CLUSTER = re.compile(r"(pacemaker|corosync|sbd)([-_@].*)?\.service")
+_CLUSTER_SERVICES = re.compile(r"(pacemaker|corosync|sbd)([-_@].*)?\.service")
 _BOOT_TARGETS = frozenset({"multi-user.target", "graphical.target", "default.target"})
 _REQUIRES = ("Requires", "BindsTo")
 
 
-class Units(Protocol):
-    """The questions of ``linux.systemd.Systemd`` that are needed here."""
+class UnitReader(Protocol):
+    """The queries of ``linux.systemd.Systemd`` that are needed here."""
 
-    def failed(self, masks: Sequence[str]) -> list[str]: ...
+    def failed_units(self, masks: Sequence[str]) -> list[str]: ...
 
     def get(self, unit: str, key: str) -> Any: ...
 
 
 class FailedServices:
-    """One look at the units. Methods raise OSError."""
+    """A snapshot of the failed services.
 
-    def __init__(self, units: Units, root: Path) -> None:
+    Methods raise OSError.
+    """
+
+    def __init__(self, units: UnitReader, root: Path) -> None:
         self._units, self._root = units, root
         self._get = functools.cache(units.get)
 
     def since(self, microseconds: int) -> list[str]:
         """List the enabled services that have failed since then, and those that never started because of them."""
-        failed = self._units.failed(["*.service"])
+        failed = self._units.failed_units(["*.service"])
         found = [unit for unit in failed if self._get(unit, "InactiveEnterTimestampMonotonic") >= microseconds]
         for unit in found:
             for user in self._all(unit, ("RequiredBy", "BoundBy")):
@@ -46,9 +49,9 @@ class FailedServices:
         return [x for x in found if x.endswith(".service") and not x.startswith("enforcer") and self._is_enabled(x)]
 
     def obstacle(self, service: str) -> str:
-        """Say why a service must not be started, or "" if it may."""
+        """Return why a service must not be started, or "" if it may."""
         for unit in self._started_with(service, PULLS_IN):
-            if _OF_CLUSTER.fullmatch(unit) or self._is_resource(unit):
+            if _CLUSTER_SERVICES.fullmatch(unit) or self._is_resource(unit):
                 return f"{unit} belongs to the cluster manager"
         # The start drops each stop that only a wanted unit asks for (--job-mode=fail).
         for unit in self._started_with(service, _REQUIRES):
@@ -64,7 +67,10 @@ class FailedServices:
         return self._get(unit, "ActiveState") in IDLE
 
     def _is_enabled(self, unit: str) -> bool:
-        """A generator enables its units without a link in /etc, as for Podman and the scripts of SysV."""
+        """Return True if a unit is enabled.
+
+        A generator enables its units without a link in /etc, as for Podman and the scripts of SysV.
+        """
         state = self._get(unit, "UnitFileState")
         if state == "generated":
             return not _BOOT_TARGETS.isdisjoint(self._all(unit, ("WantedBy", "RequiredBy")))
@@ -81,14 +87,20 @@ class FailedServices:
         return filter(self._is_idle, found)
 
     def _is_resource(self, unit: str) -> bool:
-        """A remote node has no CIB, but Pacemaker leaves a drop-in beside each unit that it has started."""
+        """Return True if a unit is a resource of Pacemaker.
+
+        A remote node has no CIB, but Pacemaker leaves a drop-in beside each unit that it has started.
+        """
         if (self._root / f"run/systemd/system/{unit}.d/50-pacemaker.conf").exists():
             return True
         return not self._resources.isdisjoint((unit, *self._all(unit, ("Names",))))
 
     @functools.cached_property
     def _resources(self) -> set[str]:
-        """Read the copy on the disk, because Pacemaker may not run yet."""
+        """The units that the CIB names.
+
+        It reads the copy on the disk, because Pacemaker may not run yet.
+        """
         try:
             elements = ElementTree.parse(self._root / _CIB).iterfind("configuration/resources//*[@class]")
         except FileNotFoundError:

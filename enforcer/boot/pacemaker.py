@@ -8,46 +8,46 @@ from __future__ import annotations
 
 import time
 
-from enforcer.boot.systemd import Systemd
-from enforcer.frontend.control_client import Client
+from enforcer.boot.systemd import BootSystemd
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import NotRunning
 from enforcer.util.json_fields import text
 
 _UNIT = "pacemaker.service"
 _POLL_S = 1.0
-_STORE_S = 180.0  # sanlock's join after a crash takes up to 160 s with its defaults
-_TURN_S = 30.0  # for Pacemaker's stop to begin. It may wait for a mount that waits for the drain
+_STORE_TIMEOUT_S = 180.0  # sanlock's join after a crash takes up to 160 s with its defaults
+_STOP_BEGIN_TIMEOUT_S = 30.0  # for Pacemaker's stop to begin. It may wait for a mount that waits for the drain
 _ANY_DISK = {"device": "/dev/pacemaker"}  # for a path that is no device, the daemon goes by the rules alone
 
 
-def before_start(client: Client, systemd: Systemd, output: Output) -> None:
+def before_start(client: ControlClient, systemd: BootSystemd, output: Output) -> None:
     """Wait while Pacemaker's start is due, and an enforcing rule lacks the store. Raises EnforcerError, OSError."""
     if not systemd.state_in_job(_UNIT):
         return
-    end_s, told = time.monotonic() + _STORE_S, ""
-    while why := _missing(client, systemd):
+    end_s, reported = time.monotonic() + _STORE_TIMEOUT_S, ""
+    while why := _waits_for(client, systemd):
         if time.monotonic() >= end_s:
             output.line("Pacemaker starts without the lease store; when that is back: crm_resource --cleanup")
             return
-        if why != told:
+        if why != reported:
             output.line(f"Pacemaker waits for {why}")
-            told = why
+            reported = why
         time.sleep(_POLL_S)
 
 
-def _missing(client: Client, systemd: Systemd) -> str:
+def _waits_for(client: ControlClient, systemd: BootSystemd) -> str:
     try:
         return text(client.ask("prepare-outlook", _ANY_DISK), "waits_for", 1024)
     except NotRunning as error:
-        if not systemd.daemon_comes():
+        if not systemd.is_daemon_expected():
             raise
         return f"the daemon: {error}"
 
 
-def after_stop(systemd: Systemd) -> None:
+def after_stop(systemd: BootSystemd) -> None:
     """Wait while Pacemaker stops its resources. Its own unit limits that time. Raises OSError."""
-    end_s = time.monotonic() + _TURN_S
+    end_s = time.monotonic() + _STOP_BEGIN_TIMEOUT_S
     while state := systemd.state_in_job(_UNIT):
         if state != "deactivating" and time.monotonic() >= end_s:
             return

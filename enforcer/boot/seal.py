@@ -16,37 +16,43 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from enforcer.boot.failed_services import FailedServices, Units
+from enforcer.boot.failed_services import FailedServices, UnitReader
 from enforcer.boot.fstab import note, tables
-from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.links import LinkResolver
 from enforcer.boot.fstab.tables import unit_name
 from enforcer.boot.generator.mount_points import WAITING, starts_by_itself
 from enforcer.install.seal import Seals, clear_all, locked, parents
-from enforcer.linux.systemd import Systemd
+from enforcer.linux.systemd import SystemdBus
 from enforcer.util.escape import for_terminal
 
-_QUESTIONS_S = 120.0
+_QUERY_TIMEOUT_S = 120.0
 
 
-class MountPoints:
-    """``run`` runs a command and returns its status. Methods yield sentences for the journal, and raise OSError."""
+class MountPointGuard:
+    """Seals and unseals the mount points of waiting lines.
 
-    def __init__(self, root: Path, units: Callable[[], Units], run: Callable[[Sequence[str]], int]) -> None:
+    ``run`` runs a command and returns its status. Methods yield messages for the journal, and raise OSError.
+    """
+
+    def __init__(self, root: Path, units: Callable[[], UnitReader], run: Callable[[Sequence[str]], int]) -> None:
         self._root, self._units, self._run = root, units, run
         self._waiting = root / WAITING
 
-    def waits(self, instance: str) -> Iterator[str]:
+    def on_waiting(self, instance: str) -> Iterator[str]:
         """Note since when a line waits, and seal its directory."""
         with locked(self._root) as seals:
-            if not seals.is_mounted(_path(instance)):
+            if not seals.is_mounted(_unescape_path(instance)):
                 self._waiting.mkdir(exist_ok=True)
                 with contextlib.suppress(FileExistsError), (self._waiting / instance).open("x") as file:
                     file.write(str(time.monotonic_ns() // 1000))
-            yield from self._adjust(seals)
+            yield from self._update_seals(seals)
 
-    def mounted(self, instance: str) -> Iterator[str]:
-        """Do what the boot could not do without the mount. After a refusal, nothing changes."""
-        path, file = _path(instance), self._waiting / instance
+    def on_mounted(self, instance: str) -> Iterator[str]:
+        """Clear the seal, and restart the services that failed without the mount.
+
+        After a refusal, nothing changes.
+        """
+        path, file = _unescape_path(instance), self._waiting / instance
         with locked(self._root) as seals:
             if not seals.is_mounted(path) or not file.exists():
                 return
@@ -54,7 +60,7 @@ class MountPoints:
             file.unlink()
             seals.clear(seals.place(path))  # another node may have left its flag on a shared filesystem
             try:
-                yield from self._adjust(seals)
+                yield from self._update_seals(seals)
             except OSError as error:  # the services must start all the same
                 yield str(error)
         self._run(["systemd-tmpfiles", "--create", f"--prefix={path}"])
@@ -70,10 +76,10 @@ class MountPoints:
     def check(self) -> Iterator[str]:
         """Clear the flags of the lines that have gone, or no longer start at boot."""
         with locked(self._root) as seals:
-            yield from self._adjust(seals)
+            yield from self._update_seals(seals)
 
-    def _adjust(self, seals: Seals) -> list[str]:
-        lines = tables.read(self._root / "etc/fstab", Links(self._root, enters_mounts=True).resolve)
+    def _update_seals(self, seals: Seals) -> list[str]:
+        lines = tables.read(self._root / "etc/fstab", LinkResolver(self._root, enters_mounts=True).resolve)
         lines += note.unit_lines(note.read(self._root))
         empty = [line for line in lines if line.target.startswith("/") and not seals.is_mounted(line.target)]
         names = {file.name for file in self._waiting.glob("*")}
@@ -89,24 +95,24 @@ class MountPoints:
         return seals.keep_only(places.values(), missing)
 
 
-def _path(instance: str) -> str:
+def _unescape_path(instance: str) -> str:
     escaped = b"/" + os.fsencode(instance).replace(b"-", b"/")
     return os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes([int(found[1], 16)]), escaped))
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit status."""
+    """Run one command, and return the exit status."""
     os.umask(0o022)
     root = Path("/")
-    points = MountPoints(root, lambda: Systemd(_QUESTIONS_S), subprocess.call)
+    points = MountPointGuard(root, lambda: SystemdBus(_QUERY_TIMEOUT_S), subprocess.call)
     verb, *instance = arguments
     try:
         if verb in ("waits", "mounted"):
-            sentences = (points.waits if verb == "waits" else points.mounted)(*instance)
+            messages = (points.on_waiting if verb == "waits" else points.on_mounted)(*instance)
         else:
-            sentences = points.check() if verb == "check" else iter(clear_all(root))
-        for sentence in sentences:
-            print(for_terminal(sentence, 4096))
+            messages = points.check() if verb == "check" else iter(clear_all(root))
+        for message in messages:
+            print(for_terminal(message, 4096))
     except OSError as error:
         print(for_terminal(str(error), 4096), file=sys.stderr)
         return 1

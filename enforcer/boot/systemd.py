@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The questions and requests to systemd of a unit that waits."""
+"""Queries and requests that a waiting unit sends to systemd."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from enforcer.linux.processes.run import systemctl
 FSCK = "/usr/lib/systemd/systemd-fsck"
 
 
-class Systemd:
+class BootSystemd:
     """The running systemd. All methods raise OSError."""
 
-    def daemon_comes(self) -> bool:
+    def is_daemon_expected(self) -> bool:
         """True unless enforcerd has failed for good or was stopped."""
         if self._show("enforcerd.service", "Job"):  # in a restart it is inactive while the start waits for its turn
             return True
         return self._show("enforcerd.service", "ActiveState") not in ("failed", "inactive", "")
 
-    def manager_comes(self) -> bool:
+    def is_manager_expected(self) -> bool:
         """True if Pacemaker runs, or its start is due."""
         return bool(self._show("pacemaker.service", "Job")) or systemctl("is-active", "pacemaker") == "active"
 
@@ -40,12 +40,12 @@ class Systemd:
         return bool(target) and holds_target
 
     def state_in_job(self, unit: str) -> str:
-        """Tell the state of a unit whose start or stop is due or under way; "" for any other."""
+        """Return the state of a unit whose start or stop is due or under way; "" for any other."""
         lines = systemctl("show", "--property", "Job,ActiveState", unit).splitlines()
-        told = dict(line.partition("=")[::2] for line in lines)
-        return told.get("ActiveState", "") if told.get("Job") else ""
+        properties = dict(line.partition("=")[::2] for line in lines)
+        return properties.get("ActiveState", "") if properties.get("Job") else ""
 
-    def say_ready(self) -> None:
+    def notify_ready(self) -> None:
         """Let the units start that follow the one of this command."""
         subprocess.run(["systemd-notify", "--ready"])
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.chart.values import Values
 from enforcer.install import layout
-from enforcer.install.kubernetes.files import Planned, first_rule, stated_defaults
-from enforcer.install.node import Root
+from enforcer.install.kubernetes.files import PlannedFile, first_rule, stated_defaults
+from enforcer.install.node import InstallRoot
 from enforcer.install.pair import settings_file
 from enforcer.policy import parse
 from enforcer.policy.document import LocatedErrors, parse_bytes
@@ -25,13 +25,13 @@ _NO_RULE = "# This node had a policy before the Helm chart came, so the chart ha
 
 
 @dataclass(frozen=True, slots=True)
-class Configuration:
+class ChartConfiguration:
     """The result of the values. ``rule`` is None if ``setup --kubernetes`` is to write the first one."""
 
     chosen: Settings
     policy: Policy
-    settings: Planned
-    rule: Planned | None
+    settings: PlannedFile
+    rule: PlannedFile | None
     before: Policy | None  # the node's policy so far, unless it has a mistake
     begins_trial: bool  # that first rule only records
 
@@ -41,47 +41,50 @@ class Configuration:
         return self.rule is not None and self.rule.content == _NO_RULE.encode()
 
 
-def plan(root: Root, values: Values) -> Configuration:
-    """Raises EnforcerError for a mistake in the values or in the node's own files, and OSError."""
+def plan(root: InstallRoot, values: Values) -> ChartConfiguration:
+    """Compute the settings and the policy from the values.
+
+    Raises EnforcerError for an error in the values or in the node's own files, and OSError.
+    """
     file = root.at(layout.SETTINGS)
-    there = os.path.lexists(file)
-    text = file.read_bytes().decode() if there else layout.first_settings().text
+    exists = os.path.lexists(file)
+    text = file.read_bytes().decode() if exists else layout.first_settings().text
     given = {(section, key): value for section, table in values.settings.items() for key, value in table.items()}
     given = {place: value for place, value in given.items() if value is not None}  # in Helm, null takes a key out
     if given:
         text = settings_file.with_values(file, text, given).text
     try:
-        chosen = settings.parse(text, str(file), private=there and not file.stat().st_mode & 0o077)
+        chosen = settings.parse(text, str(file), private=exists and not file.stat().st_mode & 0o077)
     except LocatedErrors as error:
-        if there:
+        if exists:
             raise
         raise BadConfiguration(str(error), hint="correct the chart's settings") from None  # no file has a secret yet
     if not chosen.paths.policy_dirs:
         raise BadConfiguration(f"{file} has no policy_dirs, so no rule can be added", hint="remove that line")
     directories = [root.at(each) for each in chosen.paths.policy_dirs]
     path = directories[-1] / layout.KUBERNETES_POLICY.stem
-    policy = _with_rule(directories, path.name, values.policy)
-    rule: Planned | None
+    policy = _load_with_rule(directories, path.name, values.policy)
+    rule: PlannedFile | None
     begins_trial = False
     if values.policy:
         if not parse_bytes(values.policy.encode(), "policy").data:
             hint = "correct that; the node keeps the policy that it has"
             raise BadConfiguration("policy has no rule and no [defaults]", hint=hint)
-        rule = Planned(path, values.policy.encode())
+        rule = PlannedFile(path, values.policy.encode())
     elif path.exists():
-        rule = Planned(path, path.read_bytes())
+        rule = PlannedFile(path, path.read_bytes())
     elif _is_overruled(policy, parse.parse(first_rule(audit=True))):
-        rule = Planned(path, _NO_RULE.encode())
+        rule = PlannedFile(path, _NO_RULE.encode())
     else:
         rule, begins_trial = None, values.audit or _is_on_trial(policy)
-        policy = _with_rule(directories, path.name, first_rule(audit=begins_trial))
+        policy = _load_with_rule(directories, path.name, first_rule(audit=begins_trial))
     before = None
     with contextlib.suppress(parse.PolicyErrors):
         before = parse.load(directories)
-    return Configuration(chosen, policy, Planned(file, text.encode()), rule, before, begins_trial)
+    return ChartConfiguration(chosen, policy, PlannedFile(file, text.encode()), rule, before, begins_trial)
 
 
-def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
+def _load_with_rule(directories: list[Path], name: str, text: str) -> Policy:
     """Load the node's policy as if the file ``name`` had this text, if there is one."""
     with tempfile.TemporaryDirectory() as place:
         draft = Path(place, name)
@@ -92,8 +95,8 @@ def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
         try:
             return parse.load([*directories, place])
         except parse.PolicyErrors as error:
-            said = error.for_journal().replace(str(draft), "policy")
-            raise BadConfiguration(said, hint="correct that; the node keeps the policy that it has") from None
+            message = error.for_journal().replace(str(draft), "policy")
+            raise BadConfiguration(message, hint="correct that; the node keeps the policy that it has") from None
 
 
 def _is_overruled(own: Policy, first: Policy) -> bool:

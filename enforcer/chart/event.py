@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells the cluster what became of this node. It uses the kubelet's credentials, so the pod needs no rights."""
+"""Reports the outcome on this node as a Kubernetes Event.
+
+It uses the kubelet's credentials, so the pod needs no rights.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
-from enforcer.settings import Store, StoreKind
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.stores.etcd.records import utc_now
-from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
 from enforcer.stores.kubernetes.nodes import node_label
 from enforcer.stores.kubernetes.workloads import events
 from enforcer.util.errors import StoreUnavailable
@@ -38,13 +41,16 @@ def send(event: Event, node: str, file: str = "") -> None:
     process = kubelet.running(Path("/"))
     found = Path(file) if file else process.kubeconfig or kubelet.usual_kubeconfig(Path("/"))
     access = kubeconfig.read(found, process.environment)
-    store = Store(StoreKind.KUBERNETES, endpoints=(access.endpoint,), server_name=access.server_name)
-    with files.on_trial(store, access) as tried:
-        insist(lambda: asyncio.run(_send(tried, event, node)))
+    store = StoreSettings(StoreKind.KUBERNETES, endpoints=(access.endpoint,), server_name=access.server_name)
+    with files.trial_store(store, access) as tried:
+        write_with_retries(lambda: asyncio.run(_send(tried, event, node)))
 
 
-def insist(write: Callable[[], None], sleep: Callable[[float], None] = time.sleep) -> None:
-    """Try for about a minute. A node that has just started its daemons is busy, and no later visit may come."""
+def write_with_retries(write: Callable[[], None], sleep: Callable[[float], None] = time.sleep) -> None:
+    """Retry a write for about a minute.
+
+    A node that has just started its daemons is busy, and no later visit may come.
+    """
     for pause_s in _PAUSES_S:
         with contextlib.suppress(StoreUnavailable):
             return write()
@@ -52,7 +58,7 @@ def insist(write: Callable[[], None], sleep: Callable[[float], None] = time.slee
     return write()
 
 
-async def _send(store: Store, event: Event, node: str) -> None:
+async def _send(store: StoreSettings, event: Event, node: str) -> None:
     name = f"{node[:200].rstrip('.-')}.{hashlib.sha256(repr(event).encode()).hexdigest()[:16]}"
     now = utc_now()
     body = {
@@ -65,7 +71,7 @@ async def _send(store: Store, event: Event, node: str) -> None:
         "firstTimestamp": now,
         "lastTimestamp": now,
     }
-    api = Api(store)
+    api = KubernetesApi(store)
     try:
         await api.authenticate()
         if await api.send("POST", _EVENTS, body, otherwise=("AlreadyExists",)) is None:

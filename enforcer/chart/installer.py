@@ -20,16 +20,16 @@ from enforcer.chart.values import Values
 from enforcer.cli.setup import kubernetes
 from enforcer.install import node, package
 from enforcer.install.kubernetes import files
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.install.pair.services import Runner
 from enforcer.linux.switch import is_off
 from enforcer.model.places import DETACHED
 from enforcer.model.versions import UPGRADE_FIRST, is_too_old
-from enforcer.settings import Paths
+from enforcer.settings import PathSettings
 from enforcer.util.errors import EnforcerError
 
 VALUES = f"{places.RUN}/values.json"
-SAID = f"{places.RUN}/said"
+OUTPUT = f"{places.RUN}/said"
 # The installer makes these for the visit, because systemd-run does not pass on its exit code.
 REFUSED = f"{places.RUN}/refused"  # the node is as it was, and a drain may help
 NO_RULE = f"{places.RUN}/no-rule"
@@ -44,16 +44,19 @@ _STILL_ACTIVE = (
 
 
 def run_command(command: Sequence[str]) -> tuple[int, str]:
-    """Run a command that has time limits of its own. Returns its exit code and its complaints. Raises OSError."""
+    """Run a command that has time limits of its own.
+
+    Returns its exit code and its error output. Raises OSError.
+    """
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, errors="backslashreplace")
     return done.returncode, (done.stderr or done.stdout).strip()
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
-    """The files below ``root``, and all that a test replaces."""
+class ChartHost:
+    """The host's files below ``root``, and the functions that a test replaces."""
 
-    root: Root
+    root: InstallRoot
     runner: Runner = run_command
     mounted: system_files.Mounted = node.filesystems_above
     has_newer_tables: Callable[[Path], bool] = package.has_newer_tables
@@ -62,14 +65,17 @@ class Host:
     joins_trial: Callable[[Path | None], bool] = kubernetes.joins_trial
 
     def run(self, *command: str) -> None:
-        """Raises EnforcerError if the command fails."""
-        code, said = self.runner(command)
+        """Run a command, and raise EnforcerError if it fails."""
+        code, output = self.runner(command)
         if code:
-            raise EnforcerError(said or f"{' '.join(command)} has failed")
+            raise EnforcerError(output or f"{' '.join(command)} has failed")
 
 
-def install(host: Host, tree: str, wanted: Values) -> None:
-    """Let the node run ``tree`` with these values. A mistake in them changes nothing. Raises EnforcerError, OSError."""
+def install(host: ChartHost, tree: str, wanted: Values) -> None:
+    """Make the node run ``tree`` with these values.
+
+    An error in them changes nothing. Raises EnforcerError, OSError.
+    """
     root = host.root
     trees = Trees(root)
     planned = configuration.plan(root, wanted)
@@ -80,8 +86,8 @@ def install(host: Host, tree: str, wanted: Values) -> None:
         detach = package.detach_command(root.at(planned.chosen.paths.run_dir))
         hint = f"upgrade the release again; or drain this node with kubectl, and run there: {detach}"
         raise EnforcerError("this version cannot take over the kernel's tables of a newer one", hint=hint)
-    new_rule = [planned.rule] if planned.rule and not planned.rule.is_there() else []
-    new_settings = [] if planned.settings.is_there() else [planned.settings]
+    new_rule = [planned.rule] if planned.rule and not planned.rule.is_up_to_date() else []
+    new_settings = [] if planned.settings.is_up_to_date() else [planned.settings]
     root.at(places.RUN).mkdir(mode=0o700, parents=True, exist_ok=True)
     has_joined = root.at(files.ORDER).exists()
     if new_rule or not has_joined:
@@ -112,12 +118,12 @@ def install(host: Host, tree: str, wanted: Values) -> None:
     host.run("systemd-sysusers", "mount-enforcer.conf")
     host.run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
     host.run("systemctl", "daemon-reload")
-    _bring_into_force(host, wanted, audit=planned.begins_trial)
-    trees.tidy()
+    _apply(host, wanted, audit=planned.begins_trial)
+    trees.delete_unused()
     _warn_of_next_boot(host)
 
 
-def _bring_into_force(host: Host, wanted: Values, *, audit: bool) -> None:
+def _apply(host: ChartHost, wanted: Values, *, audit: bool) -> None:
     restart = host.root.at(_RESTART)
     reload = host.root.at(_RELOAD)
     if restart.exists():
@@ -127,13 +133,13 @@ def _bring_into_force(host: Host, wanted: Values, *, audit: bool) -> None:
         host.run(_ENFORCER, "policy", "reload")
     restart.unlink(missing_ok=True)
     reload.unlink(missing_ok=True)
-    if is_off(host.root.at("/")) or host.root.at(f"{Paths().run_dir}/{DETACHED}").exists():
+    if is_off(host.root.at("/")) or host.root.at(f"{PathSettings().run_dir}/{DETACHED}").exists():
         raise EnforcerError("the gate is off on this node, and the pod leaves it so", hint="there: enforcer on")
     kubeconfig = [f"--kubeconfig={wanted.kubeconfig}"] if wanted.kubeconfig else []
     host.run(_ENFORCER, "setup", "--kubernetes", *kubeconfig, *(["--audit"] if audit else []))
 
 
-def _warn_of_next_boot(host: Host) -> None:
+def _warn_of_next_boot(host: ChartHost) -> None:
     """Print the daemon's findings about the next boot. The installation is complete, so nothing here fails it."""
     try:
         status = json.loads(host.runner((_ENFORCER, "status", "--json"))[1])
@@ -145,7 +151,7 @@ def _warn_of_next_boot(host: Host) -> None:
             print("{severity}: {message} [{code}]; {remedy}".format_map(found))
 
 
-def remove(host: Host) -> None:
+def remove(host: ChartHost) -> None:
     """Do what the package's removal does. The trees stay. Raises EnforcerError while the node holds leases, OSError."""
     try:
         host.end_enforcement()
@@ -159,20 +165,20 @@ def remove(host: Host) -> None:
     Trees(host.root).disown()
 
 
-def explained(error: Exception) -> str:
-    """The error with its remedy. It quotes no private file."""
+def describe_error(error: Exception) -> str:
+    """Return an error with its remedy, without quoting a private file."""
     if not isinstance(error, EnforcerError):
         return str(error)
     return "; ".join(filter(None, (error.for_journal(), error.hint)))
 
 
 def main(node_name: str) -> int:
-    """Returns the exit code."""
+    """Install or remove as the values ask, and return the exit code."""
     os.umask(0o022)
-    with Path(SAID).open("ab") as said:  # SELinux may not let systemd open a file that a container has made
-        os.dup2(said.fileno(), 1)
-        os.dup2(said.fileno(), 2)
-    host = Host(Root(Path("/")))
+    with Path(OUTPUT).open("ab") as output:  # SELinux may not let systemd open a file that a container has made
+        os.dup2(output.fileno(), 1)
+        os.dup2(output.fileno(), 2)
+    host = ChartHost(InstallRoot(Path("/")))
     try:
         wanted = values.parse(Path(VALUES).read_text(encoding="utf-8"), node_name)
         if wanted.remove:
@@ -180,7 +186,7 @@ def main(node_name: str) -> int:
         else:
             install(host, Path(sys.prefix).name, wanted)
     except (EnforcerError, OSError, ValueError) as error:
-        print(explained(error), file=sys.stderr)
+        print(describe_error(error), file=sys.stderr)
         return 1
     return 0
 

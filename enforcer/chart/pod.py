@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The process of the pod. It starts each visit, says when the pod is ready, and otherwise sleeps.
+"""The process of the pod. It starts each visit, reports readiness, and otherwise sleeps.
 
 It mounts nothing of the host: a copy of a volume's mount in this container would keep that volume's lease.
 """
@@ -23,11 +23,11 @@ _READY = Path("/pod/state/ready")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _CLONE_NEWNS = 0x20000
 _FIRST_PAUSE_S = 15
-_MOST_PAUSE_S = 300
+_MAX_PAUSE_S = 300
 _REMINDER_S = 1800  # an API server forgets an Event after an hour
 
 
-class Next(enum.IntEnum):
+class NextStep(enum.IntEnum):
     """The exit code of a visit. Any other code counts as RETRY."""
 
     REST = 0
@@ -42,7 +42,10 @@ def _enter_host() -> None:
 
 
 def _visit(node: str) -> int:
-    """The host may lack the tree, so the visit reads it through this process's root."""
+    """Run one visit in the host's mount namespace, and return its exit code.
+
+    The host may lack the tree, so the visit reads it through this process's root.
+    """
     tree = Path(f"/proc/{os.getpid()}/root{sys.prefix}")
     python: list[str | Path] = [
         tree / places.LOADER,
@@ -61,16 +64,19 @@ def serve(visit: Callable[[], int], ready: Path, sleep: Callable[[float], None] 
     ready.unlink(missing_ok=True)  # the volume outlasts a container, and a reboot
     while True:
         step = visit()
-        if step in (Next.REST, Next.WAIT, Next.REMIND):
+        if step in (NextStep.REST, NextStep.WAIT, NextStep.REMIND):
             ready.touch()
-        if step == Next.REST:
+        if step == NextStep.REST:
             return
-        sleep(_REMINDER_S if step == Next.REMIND else pause_s)
-        pause_s = min(2 * pause_s, _MOST_PAUSE_S)
+        sleep(_REMINDER_S if step == NextStep.REMIND else pause_s)
+        pause_s = min(2 * pause_s, _MAX_PAUSE_S)
 
 
 def main(node: str) -> int:
-    """Returns only if the pod lacks its privileges."""
+    """Visit the host, and then sleep.
+
+    Returns only if the pod lacks its privileges.
+    """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # subprocess.run kills a visit then
     try:
         if Path("/proc/1/ns/mnt").samefile("/proc/self/ns/mnt"):

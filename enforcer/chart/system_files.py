@@ -13,7 +13,7 @@ from enforcer.chart import places
 from enforcer.install import layout, node
 from enforcer.install.kubernetes.files import ORDER
 from enforcer.install.layout import File
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.linux.files import atomic_file
 
 UNITS = "/etc/systemd/system"
@@ -32,7 +32,7 @@ _PATH = f'case ":$PATH:" in *:{places.CURRENT}/sbin:*) ;; *) PATH=$PATH:{places.
 Mounted = Callable[[str], set[bytes]]  # the types of the filesystems, apart from the root, that a path needs
 
 
-def wanted(root: Root, mounted: Mounted) -> dict[str, File]:
+def wanted(root: InstallRoot, mounted: Mounted) -> dict[str, File]:
     """The files for this host, by their paths. Raises OSError."""
     home = os.path.realpath(places.HOME) if root.live else places.HOME  # systemd follows no link, as from /opt to /var
     files = {
@@ -57,7 +57,7 @@ def wanted(root: Root, mounted: Mounted) -> dict[str, File]:
     return {path: for_host(file) for path, file in files.items()}
 
 
-def put(root: Root, files: dict[str, File]) -> None:
+def put(root: InstallRoot, files: dict[str, File]) -> None:
     """Write the files, and delete those of an earlier version. An administrator's own stay. Raises OSError."""
     before = _listed(root)
     atomic_file.write(root.at(_LIST), "\n".join(sorted({*before, *files})), durable=True)
@@ -69,14 +69,14 @@ def put(root: Root, files: dict[str, File]) -> None:
     _delete(root, before - files.keys())
 
 
-def remove(root: Root) -> None:
+def remove(root: InstallRoot) -> None:
     """Delete all that ``put`` has written, and the kubelet's order. Raises OSError."""
     root.at(ORDER).unlink(missing_ok=True)
     _delete(root, _listed(root))
     _prune(root.at(ORDER).parent)
 
 
-def _listed(root: Root) -> set[str]:
+def _listed(root: InstallRoot) -> set[str]:
     return set(root.at(_LIST).read_text(encoding="utf-8").split()) if root.at(_LIST).exists() else set()
 
 
@@ -84,7 +84,7 @@ def _is_ours(path: Path) -> bool:
     return path.is_file() and not path.is_symlink() and _MARK.encode() in path.read_bytes()
 
 
-def _delete(root: Root, paths: Iterable[str]) -> None:
+def _delete(root: InstallRoot, paths: Iterable[str]) -> None:
     for path in map(root.at, paths):
         if _is_ours(path):
             path.unlink()

@@ -10,15 +10,18 @@ import tempfile
 from pathlib import Path
 
 from enforcer.chart import places
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.syncfs import syncfs
 
 
 class Trees:
-    """All methods raise OSError."""
+    """The installed trees of one host.
 
-    def __init__(self, root: Root) -> None:
+    All methods raise OSError.
+    """
+
+    def __init__(self, root: InstallRoot) -> None:
         self._home = root.at(places.HOME)
         self._link = root.at(places.CURRENT)
         self._proc = root.at("/proc")
@@ -47,10 +50,13 @@ class Trees:
         _flush(self._home)
 
     def disown(self) -> None:
-        """Give the node up. This is the last step of a removal that needs a tree."""
+        """Remove the link to the current tree, so that the node is no longer the chart's.
+
+        This is the last step of a removal that needs a tree.
+        """
         self._link.unlink(missing_ok=True)
 
-    def tidy(self) -> None:
+    def delete_unused(self) -> None:
         """Delete the trees that are not current, and from which no process runs."""
         programs = self._programs()
         for tree in list(self._home.iterdir()):
@@ -73,7 +79,7 @@ class Trees:
             self._home.rmdir()
 
     def _retire(self, tree: Path) -> None:
-        """A tree that is half deleted must not keep its name."""
+        """Move a tree into a draft directory, so that a half-deleted tree does not keep its name."""
         tree.rename(self._draft() / "old")
 
     def _draft(self) -> Path:
@@ -92,7 +98,7 @@ class Trees:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Unlike shutil.copytree, this leaves the container's SELinux labels behind."""
+    """Copy a tree, but unlike shutil.copytree without the container's SELinux labels."""
     if source.is_symlink():
         target.symlink_to(source.readlink())
     elif source.is_dir():

@@ -12,7 +12,10 @@ from enforcer.util.errors import BadConfiguration
 
 @dataclass(frozen=True, slots=True)
 class Values:
-    """An empty value leaves the node as it is."""
+    """The chart's values for one node.
+
+    An empty value leaves the node as it is.
+    """
 
     policy: str = ""
     settings: Mapping[str, Mapping[str, object]] = field(default_factory=dict)

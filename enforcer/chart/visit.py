@@ -18,90 +18,96 @@ from pathlib import Path
 
 from enforcer.chart import event, installer, obstacles, places, values
 from enforcer.chart.event import Event
-from enforcer.chart.pod import Next
+from enforcer.chart.pod import NextStep
 from enforcer.chart.trees import Trees
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.install.pair.services import Runner
 from enforcer.linux.files import atomic_file
-from enforcer.stores.kubernetes.workloads.events import MOST_CHARACTERS
+from enforcer.stores.kubernetes.workloads.events import MAX_CHARACTERS
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
 _UNIT = "enforcer-chart.service"
-_TROUBLES = (EnforcerError, OSError)
+_EXPECTED_ERRORS = (EnforcerError, OSError)
 _NO_RULE = "its own policy stays in force, and the chart has added no rule for volumes; give the release a policy"
 
 
-class _Refused(EnforcerError):
+class _InstallerRefused(EnforcerError):
     """The installer has changed nothing, because the node's disks are in use."""
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
-    """``tree`` is the image's, and ``text`` has the chart's values."""
+class HostVisit:
+    """One visit of the pod to its host.
 
-    root: Root
+    ``tree`` is the image's, and ``text`` has the chart's values.
+    """
+
+    root: InstallRoot
     node: str
     tree: Path
     text: str
     runner: Runner = installer.run_command
-    of_system: Callable[[], str] = obstacles.of_system
-    of_verifier: Callable[[], str] = obstacles.of_verifier
+    check_system: Callable[[], str] = obstacles.system_obstacle
+    check_verifier: Callable[[], str] = obstacles.verifier_obstacle
 
-    def run(self) -> tuple[Next, Event]:
-        """Raises nothing that is expected."""
+    def run(self) -> tuple[NextStep, Event]:
+        """Install or remove, and return the next step and the Event.
+
+        It raises no expected error.
+        """
         try:
             if values.parse(self.text, self.node).remove:
                 return self._remove()
             return self._install()
-        except _TROUBLES as error:
-            return Next.RETRY, Event("InstallationFailed", installer.explained(error))
+        except _EXPECTED_ERRORS as error:
+            return NextStep.RETRY, Event("InstallationFailed", installer.describe_error(error))
 
-    def _install(self) -> tuple[Next, Event]:
+    def _install(self) -> tuple[NextStep, Event]:
         self._wait_for_installer()
         current = Trees(self.root).current()
         if not current and (other := obstacles.other_installation(self.root)):
             return _left_alone(other)
-        why = self.of_system()
+        why = self.check_system()
         fails = bool(why and current) and not self.runner(("systemctl", "-q", "is-active", "enforcerd"))[0]
         if not why and current != self.tree.name:
-            why = self.of_verifier()
+            why = self.check_verifier()
             fails = bool(why and current)
         if fails:
             raise EnforcerError(f"{self.tree.name} cannot be set up here, so {current} stays as it is: {why}")
         if why:
-            return Next.REMIND, Event("CannotEnforce", f"this node cannot enforce: {why}", without_gate=not current)
+            return NextStep.REMIND, Event("CannotEnforce", f"this node cannot enforce: {why}", without_gate=not current)
         try:
             self._run_installer()
-        except _Refused as error:
+        except _InstallerRefused as error:
             if current:
                 raise
-            return Next.WAIT, Event("InstallationPostponed", installer.explained(error), without_gate=True)
+            return NextStep.WAIT, Event("InstallationPostponed", installer.describe_error(error), without_gate=True)
         runs = f"this node runs mount-enforcer {self.tree.name}"
         if self.root.at(installer.NO_RULE).exists():
-            return Next.REST, Event("InstalledWithoutRule", f"{runs}, but {_NO_RULE}")
-        return Next.REST, Event("Installed", runs, warning=False)
+            return NextStep.REST, Event("InstalledWithoutRule", f"{runs}, but {_NO_RULE}")
+        return NextStep.REST, Event("Installed", runs, warning=False)
 
-    def _remove(self) -> tuple[Next, Event]:
+    def _remove(self) -> tuple[NextStep, Event]:
         trees = Trees(self.root)
         try:
             self._wait_for_installer()
             if trees.current():
                 self._run_installer()
             trees.delete_all()
-        except _Refused as error:
+        except _InstallerRefused as error:
             drain = shlex.join(["kubectl", "drain", "--ignore-daemonsets", self.node])
-            said = f"{installer.explained(error)}. The pod tries again; to end the leases of pods, run: {drain}"
-            return Next.WAIT, Event("RemovalRefused", said)
-        except _TROUBLES as error:
-            return Next.WAIT, Event("RemovalFailed", installer.explained(error))
+            message = f"{installer.describe_error(error)}. The pod tries again; to end the leases of pods, run: {drain}"
+            return NextStep.WAIT, Event("RemovalRefused", message)
+        except _EXPECTED_ERRORS as error:
+            return NextStep.WAIT, Event("RemovalFailed", installer.describe_error(error))
         shutil.rmtree(self.root.at(places.RUN), ignore_errors=True)
         if other := obstacles.other_installation(self.root):
             return _left_alone(other)
-        return Next.REMIND, Event("Removed", "mount-enforcer is removed from this node", warning=False)
+        return NextStep.REMIND, Event("Removed", "mount-enforcer is removed from this node", warning=False)
 
     def _wait_for_installer(self) -> None:
-        """That of an earlier pod may still run."""
+        """Wait for the installer of an earlier pod, which may still run."""
         if self.root.at(places.RUN).exists():
             while self.runner(("systemctl", "is-active", _UNIT))[1] in ("activating", "deactivating"):
                 time.sleep(2)
@@ -112,37 +118,46 @@ class Visit:
         atomic_file.write(self.root.at(installer.VALUES), self.text, mode=0o600)
         for mark in (installer.REFUSED, installer.NO_RULE):
             self.root.at(mark).unlink(missing_ok=True)
-        output = self.root.at(installer.SAID)
+        output = self.root.at(installer.OUTPUT)
         output.write_bytes(b"")
         unit = (f"--unit={_UNIT}", "--service-type=oneshot", "--collect")
         python = f"{places.HOME}/{self.tree.name}/{places.PYTHON}"
         code, complaint = self.runner(("systemd-run", "-q", *unit, python, "-I", "-m", installer.__name__, self.node))
-        said = output.read_text(encoding="utf-8", errors="backslashreplace").strip()
+        printed = output.read_text(encoding="utf-8", errors="backslashreplace").strip()
         if code:
-            raise (_Refused if self.root.at(installer.REFUSED).exists() else EnforcerError)(said or complaint)
-        for line in said.splitlines():
+            raise (_InstallerRefused if self.root.at(installer.REFUSED).exists() else EnforcerError)(
+                printed or complaint
+            )
+        for line in printed.splitlines():
             print(for_terminal(line, 4096))
 
 
-def _left_alone(other: str) -> tuple[Next, Event]:
-    said = f"{other} is not the chart's, so the chart's values do not hold for this node"
-    return Next.REST, Event("LeftAlone", said, warning=False)
+def _left_alone(other: str) -> tuple[NextStep, Event]:
+    message = f"{other} is not the chart's, so the chart's values do not hold for this node"
+    return NextStep.REST, Event("LeftAlone", message, warning=False)
 
 
 def main(node: str) -> int:
-    """Takes the values from standard input. The exit code tells the pod what comes next."""
+    """Run one visit with the values from standard input.
+
+    The exit code is the pod's next step.
+    """
     os.umask(0o022)
     text = sys.stdin.buffer.read().decode()
-    step, told = Visit(Root(Path("/")), node, Path(sys.prefix), text).run()
-    said = " ".join(line.strip() for line in told.message.splitlines())
-    print(f"{told.reason}: {for_terminal(said, 16384)}", flush=True)
+    step, outcome = HostVisit(InstallRoot(Path("/")), node, Path(sys.prefix), text).run()
+    message = " ".join(line.strip() for line in outcome.message.splitlines())
+    print(f"{outcome.reason}: {for_terminal(message, 16384)}", flush=True)
     file = ""
     with contextlib.suppress(EnforcerError):
         file = values.parse(text, node).kubeconfig
     try:
-        event.send(Event(told.reason, for_terminal(said, MOST_CHARACTERS), told.warning, told.without_gate), node, file)
-    except _TROUBLES as error:
-        print(f"the Node gets no Event: {for_terminal(installer.explained(error), 2048)}")
+        event.send(
+            Event(outcome.reason, for_terminal(message, MAX_CHARACTERS), outcome.warning, outcome.without_gate),
+            node,
+            file,
+        )
+    except _EXPECTED_ERRORS as error:
+        print(f"the Node gets no Event: {for_terminal(installer.describe_error(error), 2048)}")
     return step
 
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What an administrator types: ``enforcer audit``, ``explain``, ``who``, ``status`` and the rest."""
+"""The administrator's commands: ``enforcer audit``, ``explain``, ``who``, ``status`` and others."""

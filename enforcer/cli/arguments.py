@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What may be typed after ``enforcer``: every verb with its summary, its example and its arguments.
+"""The command line's parser: every verb with its summary, its example and its arguments.
 
 It stands apart from the verbs, so that a help text loads none of them, and a verb none of the others.
 """
@@ -10,7 +10,7 @@ from argparse import SUPPRESS
 
 from enforcer import __version__
 from enforcer.cli import recovery_arguments as _recovery
-from enforcer.cli.recovery_arguments import _CLEAR, _SETTINGS
+from enforcer.cli.recovery_arguments import _SETTINGS, _VETO_CLEAR_HELP
 from enforcer.model.effect import Effect
 from enforcer.util.argparser import Parser, _columns, count, path
 
@@ -18,10 +18,10 @@ TYPE_CHECKING = False  # typing itself would take a third of an interpreter's st
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_LEASE_RUN = "run a command on one node of the cluster at a time"
-_SANLOCK = "format a shared disk as the lease store of a cluster"
-_DIRS = "instead of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be repeated"
-_FILES = "read this log instead of this node's, - for the standard input; may be repeated"
+_LEASE_RUN_HELP = "run a command on one node of the cluster at a time"
+_SANLOCK_HELP = "format a shared disk as the lease store of a cluster"
+_DIRS_HELP = "instead of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be repeated"
+_FILES_HELP = "read this log instead of this node's, - for the standard input; may be repeated"
 
 _USES = ("mount", "swap", "write-open", "dm-load", "loop")  # what ``on`` of a rule may hold
 _GROUPS = {  # in the order of the help text
@@ -55,7 +55,7 @@ class _TopParser(Parser):
 
 
 def parser(first_word: str = "") -> Parser:
-    """The whole command line. ``verb`` of its result names the module of ``enforcer.cli.commands`` to run.
+    """Build the parser. ``verb`` in its result names the command module to run.
 
     If the first word that was typed is a verb, the others are left out, because their parsers take long to build.
     """
@@ -83,9 +83,9 @@ def parser(first_word: str = "") -> Parser:
     return top
 
 
-def _logs(parser: Parser) -> None:
-    """Which records are read."""
-    parser.add_argument("--file", action="append", type=path, help=_FILES)
+def _log_selection(parser: Parser) -> None:
+    """Add the options that select which records are read."""
+    parser.add_argument("--file", action="append", type=path, help=_FILES_HELP)
     parser.add_argument("--cluster", action="store_true", help="read the logs of all nodes, over ssh")
     parser.add_argument("--since", metavar="TIME", help="2h, 12:00, yesterday, '2026-11-22 12:00'")
     parser.add_argument("--until", metavar="TIME", help="same formats as --since")
@@ -99,7 +99,7 @@ def _audit(parser: Parser) -> None:
     parser.add_argument("-n", "--lines", type=count, metavar="N", help="only the last N matching records")
     parser.add_argument("-r", "--reverse", action="store_true", help="the newest first")
     parser.add_argument("--verify", action="store_true", help="check the hash chain, rotated files included")
-    _logs(parser)
+    _log_selection(parser)
     parser.add_argument("--at", metavar="TIME", help="only the minute that begins at TIME")
     only = parser.add_argument_group("filters", "A record must match all. Repeat one to match either value.")
     only.add_argument("--effect", action="append", type=str.lower, choices=[str(effect) for effect in Effect])
@@ -143,7 +143,7 @@ def _events(parser: Parser) -> None:
 def _explain(parser: Parser) -> None:
     parser.add_argument("id", metavar="ID", help="the event id from a refusal, or: last")
     parser.add_argument("--json", action="store_true", help="print the record as JSON")
-    parser.add_argument("--file", action="append", type=path, help=_FILES)
+    parser.add_argument("--file", action="append", type=path, help=_FILES_HELP)
 
 
 def _who(parser: Parser) -> None:
@@ -206,7 +206,9 @@ def _drain(parser: Parser) -> None:
 
 def _lease(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    run = verbs.add_parser("run", help=_LEASE_RUN, description=f"{_LEASE_RUN}. It ends before another node may begin.")
+    run = verbs.add_parser(
+        "run", help=_LEASE_RUN_HELP, description=f"{_LEASE_RUN_HELP}. It ends before another node may begin."
+    )
     acquire = verbs.add_parser("acquire", help="acquire a lease, and keep it until you release it")
     release = verbs.add_parser("release", help="release a lease; a command that runs under it ends first")
     listing = verbs.add_parser("list", help="show which node holds which lease")
@@ -229,7 +231,9 @@ def _lease(parser: Parser) -> None:
 
 def _sanlock(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    init = verbs.add_parser("init", help=_SANLOCK, description=f"{_SANLOCK}. Once, on one node; sanlock must run.")
+    init = verbs.add_parser(
+        "init", help=_SANLOCK_HELP, description=f"{_SANLOCK_HELP}. Once, on one node; sanlock must run."
+    )
     init.add_argument("device", metavar="DEVICE", help="blank, and the same disk on all nodes")
     init.add_argument("--config", metavar="FILE", help="settings, if not /etc/enforcer/enforcer.toml")
     init.add_argument("--sanlock-socket", metavar="PATH", help="sanlock's socket, if not the default")
@@ -239,34 +243,36 @@ def _sanlock(parser: Parser) -> None:
 def _policy(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     check = verbs.add_parser("check", help="print every mistake with file and line; exit 6 if any")
-    check.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS)
+    check.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS_HELP)
     check.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help="same as the argument")
     check.add_argument("--strict", action="store_true", help="exit 6 for warnings too")
     test = verbs.add_parser("test", help="run case files: requests and their expected verdicts")
     test.add_argument("cases", nargs="+", type=path, metavar="CASES", help="TOML files or directories")
-    test.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
+    test.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS_HELP)
     show = verbs.add_parser("show", help="print the rules in evaluation order")
     show.add_argument("rule", nargs="?", metavar="ID|DIR", help="one rule, in full; or as --dir")
-    show.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
+    show.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS_HELP)
     which = verbs.add_parser("which", help="show which rule matches a device now, and why the others do not")
     which.add_argument("device", metavar="DEVICE", help="sdb, /dev/mapper/mpatha, a link to it, vg/lv, or its WWN")
     which.add_argument("--on", choices=_USES, default="mount", help="the use (default: mount)")
     which.add_argument("--fstype", default="", metavar="TYPE", help="filesystem type, such as ext4")
     which.add_argument("--target", default="", metavar="DIR", help="mount point, such as /srv/db")
-    which.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
+    which.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS_HELP)
     reload = verbs.add_parser("reload", help="reload the policy files, all or nothing")
     generate = verbs.add_parser("generate", help="print a first policy for this node's disks; it refuses nothing")
     generate.add_argument("--new", action="store_true", help="only the rules that the installed policy lacks")
     replay = verbs.add_parser("replay", help="judge recorded requests by another policy, and show what would change")
-    replay.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS)
+    replay.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS_HELP)
     replay.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help="same as the argument")
-    _logs(replay)
+    _log_selection(replay)
     promote = verbs.add_parser("promote", help="change a rule from mode audit to enforce, and reload")
     rules = promote.add_mutually_exclusive_group(required=True)
     rules.add_argument("rule", nargs="?", metavar="RULE")
     rules.add_argument("--all", action="store_true", help="each that would have refused nothing; exit 1 if one is left")
-    _logs(promote)
-    promote.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=f"{_DIRS}; nothing is reloaded")
+    _log_selection(promote)
+    promote.add_argument(
+        "--dir", action="append", type=path, metavar="DIR|FILE", help=f"{_DIRS_HELP}; nothing is reloaded"
+    )
     simulate = verbs.add_parser("simulate", help="show what would happen to each lease if a node died now")
     simulate.add_argument(
         "--down", action="append", required=True, metavar="NODE", help="the node to assume dead; may be repeated"
@@ -402,13 +408,13 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {
         "enforcer store rebuild",
         _recovery.store,
     ),
-    "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _recovery.veto),
+    "veto": (_VETO_CLEAR_HELP, "enforcer veto clear /dev/sdb1", _recovery.veto),
     "reservation": (
         "test reservations on an idle LUN, or clear its keys",
         "enforcer reservation test /dev/mapper/mpatha",
         _recovery.reservation,
     ),
-    "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
+    "sanlock": (_SANLOCK_HELP, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "generate, check, test, show, promote or reload the policy",
         "enforcer policy check && enforcer policy test cases.toml && enforcer policy reload",

@@ -48,16 +48,16 @@ end
 """
 
 
-def _places(at: str, there: Parser) -> Iterator[tuple[str, list[str], list[str]]]:
-    """Each verb and action with the words that may follow it, and its options."""
-    yield at, list(there.verbs), [flag for flag in there.options if flag.startswith("--")]
-    for name, lower in there.verbs.items():
-        yield from _places(f"{at} {name}", lower)
+def _subcommands(at: str, command: Parser) -> Iterator[tuple[str, list[str], list[str]]]:
+    """Yield each verb and action with the words that may follow it, and its options."""
+    yield at, list(command.verbs), [flag for flag in command.options if flag.startswith("--")]
+    for name, subcommand in command.verbs.items():
+        yield from _subcommands(f"{at} {name}", subcommand)
 
 
 def scripts() -> dict[str, str]:
-    """The scripts, by the path at which each shell finds them."""
-    places = list(_places("enforcer", parser()))
+    """Return the scripts, by the path at which each shell finds them."""
+    places = list(_subcommands("enforcer", parser()))
     cases = (f"    '{at}') next='{' '.join(words)}' flags='{' '.join(flags)}' ;;" for at, words, flags in places)
     walk = _WALK.format(cases="\n".join(cases))
     fish = _FISH.format(places=" ".join(f"'{at}'" for at, _, _ in places))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells whether the daemon's answer to ``who`` can show that nobody holds a disk."""
+"""Check if the daemon's answer to ``who`` can show that nobody holds a disk."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from enforcer.util.json_fields import mapping, mappings, text
 
 
-def doubt(who: Mapping[str, object]) -> str:
-    """Say why a disk without a lease may be held nevertheless, or return "".
+def uncertainty_reason(who: Mapping[str, object]) -> str:
+    """Return the reason why a disk without a lease may be held nevertheless, or "".
 
-    An older daemon only tells ``trouble``. The store can also fail later, when it is asked for the layers.
+    An older daemon only tells ``error``. The store can also fail later, when it is asked for the layers.
     """
     answers = (who, *(mapping(each, "store") for each in mappings(who, "layers")))
-    trouble = next(filter(None, (text(each, "trouble", 1024) for each in answers)), "")
-    return text(who, "doubt", 1024) or (f"the store did not answer: {trouble}" if trouble else "")
+    error = next(filter(None, (text(each, "trouble", 1024) for each in answers)), "")
+    return text(who, "doubt", 1024) or (f"the store did not answer: {error}" if error else "")

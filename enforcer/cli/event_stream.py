@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The events of this node, without an end. A daemon that is started anew is connected to again.
+"""An endless stream of this node's events, which reconnects to a restarted daemon.
 
 What happened in between is found by comparison: each connection begins with all that is in use.
 """
@@ -10,26 +10,29 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.model.events import ENDED_BY, LIVE, TOO_SLOW
 from enforcer.util.errors import NotRunning, PermissionRefused
 
-PAUSE_S = 1.0  # before the next try to connect
-REFUSALS = 3  # one after the other, until they are believed
+RECONNECT_DELAY_S = 1.0  # before the next try to connect
+MAX_REFUSALS = 3  # one after the other, until they are believed
 _NOT_COMPARED = ("time", "now", "missed", "since", "by")  # a daemon that was killed has lost who it was, not what
 Event = Mapping[str, object]
 Key = tuple[str, str]
 
 
-def in_use(client: Client) -> Iterator[Event]:
-    """What is in use now. Raises NotRunning, PermissionRefused."""
+def current_uses(client: ControlClient) -> Iterator[Event]:
+    """Yield an event for everything that is in use now. Raises NotRunning, PermissionRefused."""
     yield from (event for event in client.stream("events", {"now": True}) if event.get("event") != LIVE)
 
 
-def follow(client: Client, away: Callable[[str], None], *, pause_s: float = PAUSE_S) -> Iterator[Event]:
-    """What is in use now, then ``live``, then each event. ``away(why)`` is called when the daemon goes away.
+def follow(
+    client: ControlClient, on_disconnect: Callable[[str], None], *, pause_s: float = RECONNECT_DELAY_S
+) -> Iterator[Event]:
+    """Yield what is in use now, then ``live``, then each new event.
 
-    Raises NotRunning or PermissionRefused if the first connection fails.
+    ``on_disconnect(why)`` is called when the daemon goes away. Raises NotRunning or PermissionRefused if the first
+    connection fails.
     """
     known: dict[Key, Event] | None = None
     refused = 0
@@ -47,26 +50,26 @@ def follow(client: Client, away: Callable[[str], None], *, pause_s: float = PAUS
                     if known is None:
                         yield event
                 elif kind == LIVE:
-                    yield from [event] if known is None else _missed(known, fresh)
+                    yield from [event] if known is None else _missed_events(known, fresh)
                     known, connected, refused = fresh, True, 0
                 else:
-                    _note(fresh, kind, event)
+                    _apply_event(fresh, kind, event)
                     yield event
         except NotRunning:
             if known is None:
                 raise
         except PermissionRefused:  # a daemon that starts opens its socket to the group a moment after it is there
             refused += 1
-            if known is None or refused > REFUSALS:
+            if known is None or refused > MAX_REFUSALS:
                 raise
         if known is None:
             raise NotRunning("enforcerd ended before it had reported what is in use", hint="systemctl status enforcerd")
         if connected:
-            away(why)
+            on_disconnect(why)
         time.sleep(pause_s)
 
 
-def _note(known: dict[Key, Event], kind: str, event: Event) -> None:
+def _apply_event(known: dict[Key, Event], kind: str, event: Event) -> None:
     for began, end in ENDED_BY.items():
         if kind == began:
             known[kind, str(event.get("id"))] = event
@@ -74,15 +77,15 @@ def _note(known: dict[Key, Event], kind: str, event: Event) -> None:
             known.pop((began, str(event.get("id"))), None)
 
 
-def _missed(before: Mapping[Key, Event], now: Mapping[Key, Event]) -> Iterator[Event]:
-    """What has happened between two moments. Nobody knows when, or why something ended."""
+def _missed_events(before: Mapping[Key, Event], now: Mapping[Key, Event]) -> Iterator[Event]:
+    """Yield the events between two snapshots. Their times, and why something ended, are unknown."""
     at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     for key in before.keys() - now.keys():
         yield {**before[key], "event": ENDED_BY[key[0]], "time": at, "now": False, "why": "", "missed": True}
     for key, event in now.items():
-        if key not in before or _facts(event) != _facts(before[key]):
+        if key not in before or _compared_fields(event) != _compared_fields(before[key]):
             yield {**event, "time": at, "now": False, "missed": True}
 
 
-def _facts(event: Event) -> dict[str, object]:
+def _compared_fields(event: Event) -> dict[str, object]:
     return {name: value for name, value in event.items() if name not in _NOT_COMPARED}

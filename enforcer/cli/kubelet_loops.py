@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the loop devices that a stopped kubelet leaves on its raw block volumes.
+"""Find the loop devices that a stopped kubelet leaves on its raw block volumes.
 
 The kubelet binds such a volume's device node to a path that ends with the pod's uid, and sets up a loop device on that
 path (MapBlockVolume in pkg/volume/util/util.go). Nothing reads or writes through it, but it keeps the disk open, and so
@@ -22,9 +22,9 @@ _BIND = re.compile(
 )
 
 
-def loops(root: Path, *, only_of_ended_pods: bool) -> Iterator[tuple[str, str]]:
+def find_loops(root: Path, *, ended_pods_only: bool) -> Iterator[tuple[str, str]]:
     """Yield the node and the file of each loop device of the kubelet. Raises nothing."""
-    groups = None if only_of_ended_pods else ""
+    groups = None if ended_pods_only else ""
     for loop in sorted((root / "sys/block").glob("loop*")):
         with suppress(OSError):  # it has no file, or has just lost it
             file = os.fsdecode(content(f"{loop}/loop/backing_file").rstrip(b"\n").removesuffix(b" (deleted)"))
@@ -35,7 +35,10 @@ def loops(root: Path, *, only_of_ended_pods: bool) -> Iterator[tuple[str, str]]:
 
 
 def _control_groups(root: Path) -> str:
-    """Read those of all processes. systemd's slices spell a uid with underscores, so these become hyphens."""
+    """Read the control groups of all processes.
+
+    systemd's slices spell a uid with underscores, so these become hyphens.
+    """
     found = set()
     for process in (root / "proc").glob("[0-9]*"):
         with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A command that runs as long as this node holds a lease, and not a moment longer.
+"""Run a command as long as this node holds a lease, and not a moment longer.
 
 The command enters its control group before it does anything. If the group is gone by then, so is the lease. enforcerd
-ends the group and gives the lease back as soon as this process has ended, in whatever way; enforcer-revoker ends the
+kills the group and releases the lease as soon as this process has ended, in whatever way. enforcer-revoker kills the
 group if the node loses its session.
 """
 
@@ -16,22 +16,22 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.node import groups
 from enforcer.util.errors import EnforcerError, Exit, LeaseLost, LeaseTaken, NotRunning, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import number, text
 
-ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-ANSWER_S = 60.0  # beyond the time that the holder is waited for; a command has a while to end
-AGAIN_S = 1.0
-RELEASE_S = 20.0
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+EXTRA_TIMEOUT_S = 60.0  # beyond the time that the holder is waited for; a command has a while to end
+RETRY_DELAY_S = 1.0
+RELEASE_TIMEOUT_S = 20.0
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
-_AS_ROOT = "run it as root; in a unit with User= or DynamicUser=, write ExecStart=+ before the command"
+_ROOT_HINT = "run it as root; in a unit with User= or DynamicUser=, write ExecStart=+ before the command"
 
 
-def ask_for(socket: Path, request: Mapping[str, object], wait_s: float) -> Mapping[str, object]:
-    """The answer to ``lease-acquire``. Who may wait is not put off by a daemon that is started anew meanwhile.
+def acquire_lease(socket: Path, request: Mapping[str, object], wait_s: float) -> Mapping[str, object]:
+    """Send ``lease-acquire`` and return the answer, retrying within the wait if the daemon restarts.
 
     Raises EnforcerError. For a lost race that is LeaseTaken, if the request has ``tell_taken``.
     """
@@ -39,51 +39,55 @@ def ask_for(socket: Path, request: Mapping[str, object], wait_s: float) -> Mappi
     while True:
         left_s = max(0.0, end_s - time.monotonic())
         try:
-            answer = Client(socket, timeout=left_s + ANSWER_S).ask("lease-acquire", {**request, "wait": left_s})
+            answer = ControlClient(socket, timeout=left_s + EXTRA_TIMEOUT_S).ask(
+                "lease-acquire", {**request, "wait": left_s}
+            )
         except NotRunning:
-            if time.monotonic() + AGAIN_S > end_s:
+            if time.monotonic() + RETRY_DELAY_S > end_s:
                 raise
         except EnforcerError as error:
             if error.exit_code is Exit.NO_PERMISSION:
-                error.hint = _AS_ROOT
+                error.hint = _ROOT_HINT
             raise
         else:
             if taken := text(answer, "taken", 1024):
                 raise LeaseTaken(taken, hint=text(answer, "hint", 1024))
             return answer
-        time.sleep(AGAIN_S)
+        time.sleep(RETRY_DELAY_S)
 
 
 class LeasedCommand:
-    """One run."""
+    """One run of a command under a named lease."""
 
     def __init__(self, socket: Path, name: str, command: Sequence[str]) -> None:
         self._socket, self._name, self._command = socket, name, command
         self._token, self._group = 0, Path()
         # what is ignored stays so, as under nohup(1); while it is blocked, the kernel would keep it for us
-        self._ending = {number for number in ENDING if signal.getsignal(number) is not signal.SIG_IGN}
+        self._stop_signals = {number for number in STOP_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN}
 
-    def run(self, wait_s: float, more: Mapping[str, object] | None = None) -> int:
-        """Return the exit status of the command, 128 + N if it was ended by signal N. Raises EnforcerError.
+    def run(self, wait_s: float, extra_fields: Mapping[str, object] | None = None) -> int:
+        """Run the command, and return its exit status, or 128 + N after signal N.
 
-        ``more`` goes into the request for the lease.
+        ``extra_fields`` go into the request for the lease. Raises EnforcerError.
         """
         program = self._command[0]  # all nodes are told of it, and an argument may be a password
         groups.check_writable()  # now, and not at a takeover after days of waiting
-        granted = ask_for(self._socket, {"name": self._name, "command": program or "?", **(more or {})}, wait_s)
+        granted = acquire_lease(
+            self._socket, {"name": self._name, "command": program or "?", **(extra_fields or {})}, wait_s
+        )
         self._token, self._group = number(granted, "token"), groups.as_seen_here(Path(text(granted, "group")))
         if not self._group.parent.is_dir():  # enforcerd gives the lease back when this process has ended
             hint = "in a unit, look at InaccessiblePaths=, TemporaryFileSystem= and RootDirectory="
             raise EnforcerError("the control groups are hidden here, so the command cannot enter its own", hint=hint)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # whoever started us may ignore it, and then none comes
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, self._ending | {signal.SIGCHLD})
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, self._stop_signals | {signal.SIGCHLD})
         try:
-            status = self._until_it_ends(self._start(before))
+            status = self._wait_for_exit(self._start(before))
         finally:
             lost = groups.is_lost(self._group)
-            self._end_rest()
+            self._kill_remaining()
             if not lost:  # or the store is out of reach, and the news must not wait for it
-                self._give_back()
+                self._release()
         if lost:
             raise LeaseLost(
                 f"the lease {for_terminal(self._name)} was lost, so the command was killed",
@@ -100,33 +104,41 @@ class LeasedCommand:
         try:
             return subprocess.Popen(self._command, env=environment, preexec_fn=enter)
         except OSError as error:
-            what = f"{for_terminal(self._command[0])} cannot be started: {error.strerror}"
-            raise UsageError(what, hint="enforcer lease run NAME -- COMMAND ARGUMENTS") from None
+            message = f"{for_terminal(self._command[0])} cannot be started: {error.strerror}"
+            raise UsageError(message, hint="enforcer lease run NAME -- COMMAND ARGUMENTS") from None
         except subprocess.SubprocessError:
             hint = "try again; does this program run in a container?"
             raise LeaseLost("the command could not enter its control group", hint=hint) from None
 
-    def _until_it_ends(self, child: subprocess.Popen[bytes]) -> int:
-        """Or until this process is told to end: then the command has to end, too."""
+    def _wait_for_exit(self, child: subprocess.Popen[bytes]) -> int:
+        """Wait until the command exits, or this process gets a stop signal.
+
+        After such a signal the command has to end, too.
+        """
         while (status := child.poll()) is None:
-            number = signal.sigwait(self._ending | {signal.SIGCHLD})
+            number = signal.sigwait(self._stop_signals | {signal.SIGCHLD})
             if number != signal.SIGCHLD:
                 return 128 + number
         return status if status >= 0 else 128 - status
 
-    def _end_rest(self) -> None:
-        """Whatever the command has left, or all of it: SIGTERM, and SIGKILL after a while or when told to end again."""
-        groups.ask_to_end(self._group)
+    def _kill_remaining(self) -> None:
+        """Stop all processes that are left in the control group.
+
+        They get SIGTERM, and SIGKILL after a while or on another stop signal.
+        """
+        groups.terminate(self._group)
         until_s = time.monotonic() + GRACE_S
-        while not groups.empty(self._group):
-            if time.monotonic() > until_s or signal.sigpending() & self._ending:
+        while not groups.is_empty(self._group):
+            if time.monotonic() > until_s or signal.sigpending() & self._stop_signals:
                 groups.kill(self._group)
             time.sleep(groups.POLL_S)
 
-    def _give_back(self) -> None:
-        """If that cannot be done now, enforcerd does it later: this process has ended then."""
+    def _release(self) -> None:
+        """Release the lease. If that fails, enforcerd does it after this process has ended."""
         try:
-            Client(self._socket, timeout=RELEASE_S).ask("lease-release", {"name": self._name, "token": self._token})
+            ControlClient(self._socket, timeout=RELEASE_TIMEOUT_S).ask(
+                "lease-release", {"name": self._name, "token": self._token}
+            )
         except EnforcerError as error:
             if not groups.is_lost(self._group):
                 sys.stderr.write(f"enforcer: enforcerd releases the lease later: {for_terminal(str(error), 2048)}\n")

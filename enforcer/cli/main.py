@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer``: the command line.
+"""The entry point of the ``enforcer`` command.
 
-An expected failure is one sentence and one hint, and its exit code tells scripts what kind it was; a
-traceback is for those who ask for it. Only the module of the verb that was typed is loaded, and it imports what it
-stands on (rich, the policy, the kernel part) when it runs, so ``explain`` works on a machine where the rest is broken.
+An expected failure is one sentence and one hint, and its exit code tells scripts what kind it was; a traceback is for
+those who ask for it. Only the module of the verb that was typed is loaded, and it imports what it stands on (rich, the
+policy, the kernel part) when it runs, so ``explain`` works on a machine where the rest is broken.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from enforcer.cli.commands import Verb
 
-_BETWEEN_COLLECTIONS = 100_000  # new objects; imports and batches of records make many, but no garbage
+_GC_THRESHOLD = 100_000  # new objects; imports and batches of records make many, but no garbage
 _HINTS = {
     errno.ENOSPC: "make room on that filesystem; df -h and df -i show which is full",
     errno.EDQUOT: "make room, or raise the quota",
@@ -38,10 +38,13 @@ _HINTS = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one verb; returns the exit code. Without ``arguments``, the verb is all that this process does."""
+    """Run one verb, and return the exit code.
+
+    Without ``arguments``, the verb is all that this process does.
+    """
     if arguments is not None:
         return _run(arguments)
-    gc.set_threshold(_BETWEEN_COLLECTIONS)
+    gc.set_threshold(_GC_THRESHOLD)
     code = _run(sys.argv[1:])
     gc.freeze()  # or Python's exit would search all modules for garbage
     return code
@@ -73,12 +76,17 @@ def _run(arguments: Sequence[str]) -> int:
     except Exception as error:
         if debug and not isinstance(error, EnforcerError | OSError):
             raise
-        return _failed(_explained(error, unwritten=flush_or_drop(sys.stdout) is not None), debug=debug)
+        return _report_failure(
+            _as_enforcer_error(error, output_failed=flush_or_drop(sys.stdout) is not None), debug=debug
+        )
     return int(code)
 
 
-def _explained(error: Exception, *, unwritten: bool) -> EnforcerError:
-    """The sentence for any exception. An error of a system call is no bug. ``unwritten``: the output fails."""
+def _as_enforcer_error(error: Exception, *, output_failed: bool) -> EnforcerError:
+    """Convert any exception into an error with a message.
+
+    An error of a system call is no bug. ``output_failed`` means that the output cannot be written.
+    """
     if isinstance(error, EnforcerError):
         return error
     if not isinstance(error, OSError) or not error.errno:
@@ -87,34 +95,34 @@ def _explained(error: Exception, *, unwritten: bool) -> EnforcerError:
             hint=f"the same command with --debug shows where; {REPORT_IT}",
         )
     named = os.fsdecode(error.filename) if isinstance(error.filename, str | bytes | os.PathLike) else ""
-    said = ": ".join(filter(None, (named or STDOUT * unwritten, error.strerror)))
+    message = ": ".join(filter(None, (named or STDOUT * output_failed, error.strerror)))
     if isinstance(error, PermissionError):
-        return PermissionRefused(said, hint="check the permissions, or become root")
-    return EnforcerError(said, hint=_HINTS.get(error.errno, ""))
+        return PermissionRefused(message, hint="check the permissions, or become root")
+    return EnforcerError(message, hint=_HINTS.get(error.errno, ""))
 
 
-def _failed(error: EnforcerError, *, debug: bool) -> int:
-    """Complain, and return the exit code, even if standard error is full or closed, too."""
+def _report_failure(error: EnforcerError, *, debug: bool) -> int:
+    """Print the error and return the exit code, even if standard error is full or closed, too."""
     try:
         if debug:
             import traceback
 
             traceback.print_exc()
         if sys.stderr is not None:
-            complain(error, sys.stderr)
+            print_error(error, sys.stderr)
     except OSError:
         flush_or_drop(sys.stderr)
     return int(error.exit_code)
 
 
-def complain(error: EnforcerError, stream: TextIO) -> None:
-    """One sentence, one hint. Only lists of mistakes have more lines."""
-    from enforcer.frontend.advice import of_hint
+def print_error(error: EnforcerError, stream: TextIO) -> None:
+    """Print an error as one sentence and one hint. Only lists of errors have more lines."""
+    from enforcer.frontend.advice import hint_lines
     from enforcer.util.escape import for_terminal
 
     for line in str(error).splitlines() or [type(error).__name__]:
         stream.write(f"enforcer: {for_terminal(line, 2048)}\n")
-    for line in of_hint(error.hint):
+    for line in hint_lines(error.hint):
         stream.write(f"  {for_terminal(line, 2048)}\n")
 
 

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``ocf:enforcer:lease``: a resource of Pacemaker that is a lease. What must not run without the lease is ordered after
-it.
+"""The Pacemaker resource agent ``ocf:enforcer:lease``, whose resource is a named lease.
 
-The rules for agents are those of the Open Cluster Framework, resource agent API 1.1: what to do is the only argument,
+What must not run without the lease is ordered after it.
+
+The rules for agents are those of the Open Cluster Framework, resource agent API 1.1: the action is the only argument,
 parameters are in the environment, and the exit status has a meaning. Pacemaker shows what follows ``ocf-exit-reason:``.
 """
 
@@ -19,8 +20,8 @@ from enforcer.model.lease_names import resource_of
 from enforcer.util.errors import UsageError
 
 NAME, TIMEOUT_MS = "OCF_RESKEY_name", "OCF_RESKEY_CRM_meta_timeout"  # in the environment
-LEFT_S = 3.0  # of the time limit, for the answer
-AGAIN_S = 1.0
+ANSWER_MARGIN_S = 3.0  # of the time limit, for the answer
+RETRY_DELAY_S = 1.0
 META = """<?xml version="1.0"?>
 <resource-agent name="lease" version="1.0">
 <version>1.1</version>
@@ -47,8 +48,8 @@ Order what must not run twice after it, and keep both on one node.
 """
 
 
-class Status(IntEnum):
-    """What an agent may answer."""
+class OcfStatus(IntEnum):
+    """The exit statuses of an OCF agent."""
 
     SUCCESS = 0
     ERR_GENERIC = 1
@@ -58,65 +59,66 @@ class Status(IntEnum):
     NOT_RUNNING = 7
 
 
-_OF_CODES = {2: Status.ERR_CONFIGURED, 4: Status.ERR_PERM, 6: Status.ERR_CONFIGURED}  # of the daemon's refusals
+# Of the daemon's refusals.
+_STATUS_BY_EXIT_CODE = {2: OcfStatus.ERR_CONFIGURED, 4: OcfStatus.ERR_PERM, 6: OcfStatus.ERR_CONFIGURED}
 
 
-class Agent:
-    """One call. ``name``: of the lease; ``end_s``: on the monotonic clock."""
+class LeaseAgent:
+    """One call of the agent. ``name`` is the lease's, and ``end_s`` a deadline on the monotonic clock."""
 
     def __init__(self, name: str, end_s: float, socket: str = SOCKET) -> None:
         self._name, self._end_s, self._client = name, end_s, Client(socket)
 
-    def start(self) -> Status:
-        """Wait for the holder as long as there is time: Pacemaker may have stopped it a moment ago."""
+    def start(self) -> OcfStatus:
+        """Acquire the lease, waiting until the deadline: Pacemaker may have just stopped its holder."""
         if not self._is_held():
             self._client.lease(self._name, wait=max(0.0, self._end_s - time.monotonic()), stay=True)
-        return Status.SUCCESS
+        return OcfStatus.SUCCESS
 
-    def stop(self) -> Status:
-        """A lease that cannot be given back is a failure: nobody else could start."""
+    def stop(self) -> OcfStatus:
+        """Release the lease. If that fails, so does the stop, because no other node could start."""
         if self._is_held():
             self._client.ask("lease-release", name=self._name)
-        return Status.SUCCESS
+        return OcfStatus.SUCCESS
 
-    def monitor(self) -> Status:
-        """As this node knows it. A store that is away for a while ends no lease."""
-        return Status.SUCCESS if self._is_held() else Status.NOT_RUNNING
+    def monitor(self) -> OcfStatus:
+        """Report if this node holds the lease, by its own knowledge. A short store outage ends none."""
+        return OcfStatus.SUCCESS if self._is_held() else OcfStatus.NOT_RUNNING
 
     def _is_held(self) -> bool:
-        """A daemon that is started anew answers soon. Raises ClientError."""
+        """Ask the daemon if it holds the lease, retrying while it restarts. Raises ClientError."""
         while True:
             try:
                 return self._name in self._client.ask("lease-list", timeout=5.0)["held"]
             except ClientError:
-                if time.monotonic() + AGAIN_S > self._end_s:
+                if time.monotonic() + RETRY_DELAY_S > self._end_s:
                     raise
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_DELAY_S)
 
 
 def main() -> int:
-    """Do what the only argument says."""
+    """Run the action that the only argument names."""
     action, name = (sys.argv[1:] or ["usage"])[0], os.environ.get(NAME, "")
     if action == "meta-data":
         sys.stdout.write(META)
-        return Status.SUCCESS
+        return OcfStatus.SUCCESS
     limit_s = float(os.environ.get(TIMEOUT_MS, "20000")) / 1000
-    agent = Agent(name, time.monotonic() + max(0.0, limit_s - LEFT_S), control_socket())
+    agent = LeaseAgent(name, time.monotonic() + max(0.0, limit_s - ANSWER_MARGIN_S), control_socket())
     actions = {"start": agent.start, "stop": agent.stop, "monitor": agent.monitor, "status": agent.monitor}
     if action != "validate-all" and action not in actions:
-        return _failed(
-            f"{action} is none of start, stop, monitor, validate-all and meta-data", Status.ERR_UNIMPLEMENTED
+        return _report_failure(
+            f"{action} is none of start, stop, monitor, validate-all and meta-data", OcfStatus.ERR_UNIMPLEMENTED
         )
     try:
         resource_of(name)
-        return actions[action]() if action in actions else Status.SUCCESS
+        return actions[action]() if action in actions else OcfStatus.SUCCESS
     except UsageError as error:
-        return _failed(str(error), Status.ERR_CONFIGURED)
+        return _report_failure(str(error), OcfStatus.ERR_CONFIGURED)
     except ClientError as error:
-        return _failed(str(error), _OF_CODES.get(error.code, Status.ERR_GENERIC))
+        return _report_failure(str(error), _STATUS_BY_EXIT_CODE.get(error.code, OcfStatus.ERR_GENERIC))
 
 
-def _failed(why: str, status: Status) -> Status:
+def _report_failure(why: str, status: OcfStatus) -> OcfStatus:
     sys.stderr.write(f"ocf-exit-reason:{why}\n")
     return status
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Records a command that has changed protection, and warns if that fails."""
+"""Record a command that has changed protection, and warn if that fails."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from enforcer.settings import Settings
 from enforcer.util.escape import for_terminal
 
 
-def note(settings: Settings, command: str, reason: str, facts: Mapping[str, object] | None = None) -> None:
+def record_command(settings: Settings, command: str, reason: str, facts: Mapping[str, object] | None = None) -> None:
     from enforcer.frontend import command_log
 
-    if trouble := command_log.record(settings, "command", reason, {"command": command, **(facts or {})}):
-        print(f"enforcer: {for_terminal(trouble, 1024)}", file=sys.stderr)
+    if error := command_log.record(settings, "command", reason, {"command": command, **(facts or {})}):
+        print(f"enforcer: {for_terminal(error, 1024)}", file=sys.stderr)

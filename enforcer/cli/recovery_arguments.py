@@ -6,27 +6,29 @@ from __future__ import annotations
 from enforcer.util.argparser import Parser, path
 
 _SETTINGS = "/etc/enforcer/enforcer.toml"
-_CONFIRM = "confirm that a node was fenced, so that its leases may be taken over"
-_FENCE = "power off a node with its fence agent, so that its leases may be taken over"
-_REBUILD = "rebuild a restored etcd from what the nodes really use"
-_MOVE = "switch this node to the new cluster or store in its settings"
-_SESSION = "replace this node's session in etcd, to apply a changed ttl"
-_CLEAR = "clear a veto caused by another machine's mark on a disk"
-_TRIAL = "test reservations on an idle LUN, and print the setting for it"
-_UNKEY = "remove the keys of mount-enforcer from a LUN, without the daemon or the store"
+_FENCE_CONFIRM_HELP = "confirm that a node was fenced, so that its leases may be taken over"
+_FENCE_RUN_HELP = "power off a node with its fence agent, so that its leases may be taken over"
+_STORE_REBUILD_HELP = "rebuild a restored etcd from what the nodes really use"
+_STORE_CONFIRM_HELP = "switch this node to the new cluster or store in its settings"
+_NEW_SESSION_HELP = "replace this node's session in etcd, to apply a changed ttl"
+_VETO_CLEAR_HELP = "clear a veto caused by another machine's mark on a disk"
+_RESERVATION_TEST_HELP = "test reservations on an idle LUN, and print the setting for it"
+_RESERVATION_CLEAR_HELP = "remove the keys of mount-enforcer from a LUN, without the daemon or the store"
 
 
 def fence(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     confirm = verbs.add_parser(
-        "confirm", help=_CONFIRM, description=f"{_CONFIRM}. Do it only when you have seen that it is off."
+        "confirm",
+        help=_FENCE_CONFIRM_HELP,
+        description=f"{_FENCE_CONFIRM_HELP}. Do it only when you have seen that it is off.",
     )
     confirm.add_argument("node", metavar="NODE")
     confirm.add_argument("--boot-id", metavar="ID", help="id of the boot that ended")
     confirm.add_argument("--force", action="store_true", help="even if the node still looks alive")
     confirm.add_argument("-y", "--yes", action="store_true", help="do not ask, even on a terminal")
     confirm.add_argument("--json", action="store_true", help="print JSON")
-    switch = verbs.add_parser("run", help=_FENCE, description=f"{_FENCE}. It is left off.")
+    switch = verbs.add_parser("run", help=_FENCE_RUN_HELP, description=f"{_FENCE_RUN_HELP}. It is left off.")
     switch.add_argument("node", metavar="NODE")
     switch.add_argument("--alive", action="store_true", help="even if the node renews its session")
     switch.add_argument(
@@ -46,11 +48,17 @@ def node(parser: Parser) -> None:
 
 def store(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    rebuild = verbs.add_parser("rebuild", help=_REBUILD, description=f"{_REBUILD}. Once, on any node.")
+    rebuild = verbs.add_parser(
+        "rebuild", help=_STORE_REBUILD_HELP, description=f"{_STORE_REBUILD_HELP}. Once, on any node."
+    )
     rebuild.add_argument("--force", action="store_true", help="even if no node has noticed a restore")
-    confirm = verbs.add_parser("confirm", help=_MOVE, description=f"{_MOVE}. It restarts keeper and daemon.")
+    confirm = verbs.add_parser(
+        "confirm", help=_STORE_CONFIRM_HELP, description=f"{_STORE_CONFIRM_HELP}. It restarts keeper and daemon."
+    )
     confirm.add_argument("--force", action="store_true", help="even if another node holds its disks in the old store")
-    new = verbs.add_parser("new-session", help=_SESSION, description=f"{_SESSION}. The node must hold no lease.")
+    new = verbs.add_parser(
+        "new-session", help=_NEW_SESSION_HELP, description=f"{_NEW_SESSION_HELP}. The node must hold no lease."
+    )
     for verb in (confirm, new):
         verb.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
     for verb in (rebuild, confirm, new):
@@ -59,17 +67,23 @@ def store(parser: Parser) -> None:
 
 def veto(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    clear = verbs.add_parser("clear", help=_CLEAR, description=f"{_CLEAR}. Do it only when that machine is off.")
+    clear = verbs.add_parser(
+        "clear", help=_VETO_CLEAR_HELP, description=f"{_VETO_CLEAR_HELP}. Do it only when that machine is off."
+    )
     clear.add_argument("device", metavar="DEVICE", help="as the refusal names it")
     clear.add_argument("--json", action="store_true", help="print JSON")
 
 
 def reservation(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    test = verbs.add_parser("test", help=_TRIAL, description=f"{_TRIAL}. It writes no data.")
+    test = verbs.add_parser(
+        "test", help=_RESERVATION_TEST_HELP, description=f"{_RESERVATION_TEST_HELP}. It writes no data."
+    )
     test.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
     test.add_argument("--json", action="store_true", help="print JSON")
-    clear = verbs.add_parser("clear", help=_UNKEY, description=f"{_UNKEY}. It lists them, and asks first.")
+    clear = verbs.add_parser(
+        "clear", help=_RESERVATION_CLEAR_HELP, description=f"{_RESERVATION_CLEAR_HELP}. It lists them, and asks first."
+    )
     clear.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
     clear.add_argument("--force", action="store_true", help="also remove the keys of other nodes")
     clear.add_argument("--yes", action="store_true", help="do not ask")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Asks the daemon and reads fstab for ``enforcer umount --release``."""
+"""Query the daemon and read fstab for ``enforcer umount --release``."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.boot.fstab import layers, tables
-from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.links import LinkResolver
 from enforcer.cli.views.leased_pools import pools_of
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.util.errors import EnforcerError
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 if TYPE_CHECKING:
-    from enforcer.umount.node_stacks import Told
+    from enforcer.umount.node_stacks import DaemonSnapshot
 
 _PACEMAKER = ("pacemaker.service", "pacemaker_remote.service")
 
 
-class ThisSite:
-    """See ``Site`` in ``umount/stacks_below.py``."""
+class LocalReleaseSite:
+    """This node's implementation of the site protocol in ``umount/stacks_below.py``."""
 
-    def __init__(self, client: Client, root: Path) -> None:
+    def __init__(self, client: ControlClient, root: Path) -> None:
         self._client, self._root = client, root
 
-    def ask(self) -> Told:
-        from enforcer.umount.node_stacks import Told
+    def ask(self) -> DaemonSnapshot:
+        from enforcer.umount.node_stacks import DaemonSnapshot
 
         data = self._client.ask("who", {"nearby": True})
-        if trouble := text(data, "trouble", 1024):
-            raise EnforcerError(f"the lease store does not answer: {trouble}", hint="enforcer status")
-        if doubt := text(data, "doubt", 1024):
-            raise EnforcerError(doubt, hint="enforcer status")
+        if error := text(data, "trouble", 1024):
+            raise EnforcerError(f"the lease store does not answer: {error}", hint="enforcer status")
+        if reason := text(data, "doubt", 1024):
+            raise EnforcerError(reason, hint="enforcer status")
         me = text(data, "node"), text(data, "boot_id")
         mine = {
             ResourceId.parse(text(lease, "resource")): lease
@@ -43,7 +43,7 @@ class ThisSite:
             if (text(holder := mapping(lease, "holder"), "node"), text(holder, "boot_id")) == me
         }
         about = mappings(data, "disagreements_about")
-        return Told(
+        return DaemonSnapshot(
             tuple(map(_device, mappings(data, "devices"))),
             {resource: frozenset(pool.resource for pool in pools_of(lease)) for resource, lease in mine.items()},
             frozenset(resource for resource, x in mine.items() if text(mapping(x, "facts"), "unit") in _PACEMAKER),
@@ -54,20 +54,23 @@ class ThisSite:
         stacks = mappings(self._client.ask("status"), "outdated")  # 0.6.0 names only the highest layer of each
         return frozenset(name for each in stacks for name in (text(each, "stack"), *texts(each, "layers")))
 
-    def line_of(self, directory: str) -> tables.Line | None:
+    def line_of(self, directory: str) -> tables.BootLine | None:
         with contextlib.suppress(OSError, ValueError):
-            resolve = Links(self._root).resolve
+            resolve = LinkResolver(self._root).resolve
             found, target = tables.read(self._root / "etc/fstab", resolve=resolve), resolve(str(Path.cwd() / directory))
             return next((line for line in found if line.disk and line.target == target), None)
         return None
 
-    def devices_of(self, line: tables.Line) -> Iterator[str]:
+    def devices_of(self, line: tables.BootLine) -> Iterator[str]:
         noted = layers.read(self._root, "starts").get(line.disk) or layers.read(self._root).get(line.disk, ())
         paths = (line.disk, *(path for layer in reversed(noted) for path in self._paths_of(layer)))
-        return (path for path in paths if layers.is_there(self._root, path))
+        return (path for path in paths if layers.device_exists(self._root, path))
 
-    def _paths_of(self, layer: layers.Layer) -> Iterator[str]:
-        """Find the device of a noted layer. The old number of an array or a bcache may be another one's by now."""
+    def _paths_of(self, layer: layers.HeldLayer) -> Iterator[str]:
+        """Find the device of a noted layer.
+
+        The old number of an array or a bcache may be another one's by now.
+        """
         from enforcer.storage import sysfs
         from enforcer.storage.pools import md
 
@@ -79,12 +82,12 @@ class ThisSite:
         elif layer.kind != layers.BCACHE:
             yield str(Path("/dev", layer.name))
 
-    def note(self, line: tables.Line) -> None:
+    def note(self, line: tables.BootLine) -> None:
         with contextlib.suppress(EnforcerError):
             self._client.ask("hold-layers", {"device": line.disk, "anew": True})
 
 
-def _device(told: Mapping[str, object]) -> Device:
-    resources = tuple(map(ResourceId.parse, texts(told, "resources")))
-    dev = DevNum.parse(text(told, "dev"))
-    return Device(dev, text(told, "name"), resources, texts(told, "aliases"), system=text(told, "system"))
+def _device(entry: Mapping[str, object]) -> Device:
+    resources = tuple(map(ResourceId.parse, texts(entry, "resources")))
+    dev = DevNum.parse(text(entry, "dev"))
+    return Device(dev, text(entry, "name"), resources, texts(entry, "aliases"), system=text(entry, "system"))

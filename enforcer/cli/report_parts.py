@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Leaves out of a report each place where a password may stand, whatever stands there.
+"""Remove from a report each place where a password may stand, whatever stands there.
 
 Version 0.2.0 wrote commands and their output into its sentences. Its records, its lines in the journal and even its
 daemon may still be there, so a sentence is cut where they would begin.
@@ -14,10 +14,10 @@ from enforcer.audit.failures import POINTER
 from enforcer.util.redact import LEFT_OUT, only_program, without_login
 
 _STEP = r"(?:it cannot be prepared: )?'?[^\s']*"  # the program
-_STORE_DID = r"(?:did not|ended|talks|is|cannot be|could not|does not|has been|owes|was)\b"
+_STORE_VERBS = r"(?:did not|ended|talks|is|cannot be|could not|does not|has been|owes|was)\b"
 # After each of these, a file is quoted, or the command of the external store goes on.
 _QUOTES = re.compile(
-    rf"(?:(?<![\w:/])/[^:]*|\.toml):\d+:(?= )|^! (?:policy|settings):|the external lease store \S++(?! {_STORE_DID})"
+    rf"(?:(?<![\w:/])/[^:]*|\.toml):\d+:(?= )|^! (?:policy|settings):|the external lease store \S++(?! {_STORE_VERBS})"
 )
 # After each of these, arguments or output follow, unless the sentence points to the file that has them.
 _COMMANDS = re.compile(
@@ -38,46 +38,46 @@ _OTHER_WRITERS = ("systemd", "enforcer-prepare", "enforcer-zfs-import", "enforce
 
 def publishable(part: str, text: str) -> str:
     """Return what may be sent of the output of one part. A line of JSON stays JSON."""
-    line = _journal_line if part == "journal" else _line
+    line = _journal_line if part == "journal" else _redact_line
     return "\n".join(map(line, text.split("\n")))
 
 
 def _journal_line(line: str) -> str:
     """Keep the lines that our own programs, systemd and journalctl have written."""
     if not _DATED.match(line):
-        return _text(line)
+        return _redact_text(line)
     if not (found := _JOURNAL.fullmatch(line)):
         return LEFT_OUT
     head, writer, message = found.groups()
-    return head + (_text(message) if writer in _OTHER_WRITERS or _OUR_LINE.match(message) else LEFT_OUT)
+    return head + (_redact_text(message) if writer in _OTHER_WRITERS or _OUR_LINE.match(message) else LEFT_OUT)
 
 
-def _line(line: str) -> str:
+def _redact_line(line: str) -> str:
     if not line.startswith("{"):
-        return _text(line)
+        return _redact_text(line)
     try:
-        return json.dumps(_value("", json.loads(line)))
+        return json.dumps(_redact_value("", json.loads(line)))
     except (ValueError, RecursionError):
         return LEFT_OUT
 
 
-def _value(key: str, value: object) -> object:
+def _redact_value(key: str, value: object) -> object:
     if isinstance(value, dict):
         if key in ("errors", "warnings"):
             return {"file": value.get("file"), "line": value.get("line"), "message": LEFT_OUT}
-        return {name: _value(name, inner) for name, inner in value.items()}
+        return {name: _redact_value(name, inner) for name, inner in value.items()}
     if isinstance(value, list):
         if key in ("command", "restart") and len(value) > 1:
-            return [_value(key, value[0]), LEFT_OUT]
-        return [_value(key, inner) for inner in value]
+            return [_redact_value(key, value[0]), LEFT_OUT]
+        return [_redact_value(key, inner) for inner in value]
     if not isinstance(value, str):
         return value
     if key in ("command", "restart", "steps"):
         return only_program(value)
-    return without_login(value) if key == "source_path" else _text(value)
+    return without_login(value) if key == "source_path" else _redact_text(value)
 
 
-def _text(text: str) -> str:
+def _redact_text(text: str) -> str:
     if found := _QUOTES.search(text):
         text = f"{text[: found.end()]} {LEFT_OUT}"
     text = _AGENTS.sub(rf"\1{LEFT_OUT}", text)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Points in time as people type them (``--since``): ``2h``, ``12:00``, ``yesterday``, a date."""
+"""Parse times as people type them for ``--since``: ``2h``, ``12:00``, ``yesterday``, a date."""
 
 from __future__ import annotations
 
@@ -16,32 +16,35 @@ _AGO = re.compile(r"-?(\d{1,6}) ?([a-z]+?)s?(?: ago)?")
 _CLOCK = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?")
 
 
-def since(text: str, now: datetime, option: str = "--since") -> datetime:
-    """The moment that ``text`` means, seen from ``now`` (aware). Raises UsageError."""
+def parse_time_option(text: str, now: datetime, option: str = "--since") -> datetime:
+    """Return the moment that ``text`` means, relative to ``now`` (aware). Raises UsageError."""
     words = text.strip().lower()
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
     if words == "now":
         return now
     if words in ("today", "yesterday"):
-        return _by_the_wall(midnight - timedelta(days=words == "yesterday"), now)
+        return _from_wall_clock(midnight - timedelta(days=words == "yesterday"), now)
     if ago := _AGO.fullmatch(words):
         unit = ago[2] if ago[2] in _UNITS else ago[2] + "s"
         if unit in _UNITS:
             return now - timedelta(seconds=min(int(ago[1]) * _UNITS[unit], now.timestamp() - 1))
     if clock := _CLOCK.fullmatch(words):
         at = midnight.replace(hour=int(clock[1]), minute=int(clock[2]), second=int(clock[3] or 0))
-        return _by_the_wall(at if _by_the_wall(at, now) <= now else at - timedelta(days=1), now)
+        return _from_wall_clock(at if _from_wall_clock(at, now) <= now else at - timedelta(days=1), now)
     try:
-        at = _as_printed(text.strip(), now)
+        at = _parse_printed(text.strip(), now)
     except ValueError:
         raise UsageError(
             f"{option} {text!r} is not a time", hint="2h, 30min, 12:00, today, yesterday, 11-22 12:00, 2026-11-22 12:00"
         ) from None
-    return at if at.tzinfo else _by_the_wall(at, now)
+    return at if at.tzinfo else _from_wall_clock(at, now)
 
 
-def _as_printed(text: str, now: datetime) -> datetime:
-    """Read a date as the views print it: also with a weekday, with a zone, or without its year. Raises ValueError."""
+def _parse_printed(text: str, now: datetime) -> datetime:
+    """Parse a date as the views print it. Raises ValueError.
+
+    It may have a weekday or a zone, or lack its year.
+    """
     text = re.sub(r"(?i)^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? +", "", text)
     zone = None
     if named := re.fullmatch(r"(.*:\d\d) +([A-Za-z]+|[-+]\d{2,4})", text):
@@ -58,7 +61,10 @@ def _as_printed(text: str, now: datetime) -> datetime:
 
 
 def _zone(name: str) -> tzinfo | None:
-    """UTC, an offset, or a name of the local zone. Raises ValueError for others: such names are not unique."""
+    """Parse UTC, an offset, or a name of the local zone.
+
+    Raises ValueError for other names, which are not unique.
+    """
     if name[0] in "+-":
         return datetime.fromisoformat(f"2000-01-01T00:00{name}").tzinfo
     local = dict(zip(time.tzname[::-1], (time.altzone, time.timezone), strict=True))
@@ -67,8 +73,11 @@ def _zone(name: str) -> tzinfo | None:
     return timezone(timedelta(seconds=-west_s))
 
 
-def _by_the_wall(at: datetime, now: datetime) -> datetime:
-    """When the clocks showed this. In the local zone, summer time may have begun or ended since."""
+def _from_wall_clock(at: datetime, now: datetime) -> datetime:
+    """Return the moment when the clocks showed this time.
+
+    In the local zone, summer time may have begun or ended since.
+    """
     if now.tzname() == now.astimezone().tzname():
         with contextlib.suppress(ValueError, OverflowError):  # at the ends of the calendar
             return at.replace(tzinfo=None).astimezone()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One node switched off by an agent of the fence-agents package, and the proof of it.
+"""Switches a node off with an agent of the fence-agents package, and verifies that it went off.
 
 An agent is a program that reads ``name=value`` lines from its standard input and answers by its exit code
 (ClusterLabs/fence-agents, doc/FenceAgentAPI.md): of ``action=off`` 0 is done, and 1 also stands for "could not verify";
@@ -24,8 +24,8 @@ to undo by itself, once it is up, what was done to it (fencing.py prints that fo
 refused, and who does not tell what it can do. The names of others are in enforcer/settings/fencing.py.
 
 The options may hold a password: they are given in a file that exists in memory alone, not on the command line or in the
-environment. fencing.py prints each line that it does not know, so what the agent said is in no sentence, and only
-root is told. Even then, whatever stands in an option is taken out of it.
+environment. fencing.py prints each line that it does not know, so what the agent said is in no sentence, and only root
+is told. Even then, whatever stands in an option is taken out of it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
 from enforcer.linux.processes import run_async
-from enforcer.linux.processes.trusted_programs import untrusted
+from enforcer.linux.processes.trusted_programs import untrusted_reason
 from enforcer.settings import FenceAgent
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
@@ -44,8 +44,8 @@ from enforcer.util.redact import only_program
 DONE, IS_ON, IS_OFF = 0, 0, 2  # exit codes of off, and of status
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 KEPT_BYTES = 4096  # of the end of what an agent says
-MOST_BYTES = 1 << 20  # who says more is out of order
-SAID_CHARS = 160
+MAX_BYTES = 1 << 20  # who says more is out of order
+OUTPUT_CHARS = 160
 SHORT_CHARS = 4  # a value below this is taken out where it stands alone, longer ones within a word as well
 END_S = 1.0  # who was killed has ended by then
 METADATA_BYTES = 1 << 17  # the longest of the package has 18 kB
@@ -57,7 +57,7 @@ _OFF = re.compile(rb"""<action\s[^<>]*\bname\s*=\s*["']off["']""")
 class NotOff(EnforcerError):
     """It is not proven that the node is off: nothing may be taken over because of this run."""
 
-    said = ""  # the agent's last line, for root alone
+    output = ""  # the agent's last line, for root alone
 
 
 class WasOff(NotOff):
@@ -65,13 +65,15 @@ class WasOff(NotOff):
 
 
 async def switch_off(agent: FenceAgent, node: str, was_off: bool, before: Callable[[], Awaitable[object]]) -> bool:
-    """Returns when ``node`` went off: True. False if it was off before, which is only taken if ``was_off``.
+    """Switch ``node`` off, and return True once it is seen to be off.
+
+    False if it was off before, which is only accepted if ``was_off``.
 
     ``before`` is awaited just before the power goes, when the agent may have been asked for minutes; what it raises
     keeps the power on. Raises NotOff in every other case, after 4 x (``timeout_s`` + ``END_S``) and ``before`` at most.
     """
-    if what := unfit(await _metadata(agent, node)):
-        raise _not_off(agent, node, what)
+    if problem := unfit_reason(await _metadata(agent, node)):
+        raise _not_off(agent, node, problem)
     first = await _call(agent, node, "status")
     if first.is_off and was_off:
         return False
@@ -81,48 +83,48 @@ async def switch_off(agent: FenceAgent, node: str, was_off: bool, before: Callab
             hint=f"look at it: if it is without power, enforcer fence run {node} --was-off, or fence confirm",
         )
     if not first.is_on:
-        raise _not_off(agent, node, f"cannot tell whether {node} is on ({first.ended})", first.line)
+        raise _not_off(agent, node, f"cannot tell whether {node} is on ({first.exit_description})", first.line)
     await before()
     done = await _call(agent, node, "off")
     if done.code != DONE:
-        raise _not_off(agent, node, f"could not switch {node} off ({_ended(done.code)})", done.line)
+        raise _not_off(agent, node, f"could not switch {node} off ({_describe_exit(done.code)})", done.line)
     last = await _call(agent, node, "status")
     if last.is_on:
         raise _not_off(agent, node, f"says that {node} is on after it has switched it off", last.line)
-    never_tells = not first.status and not last.status
-    if not last.is_off and not (never_tells and last.code == IS_OFF):
-        raise _not_off(agent, node, f"cannot tell whether {node} is off ({last.ended})", last.line)
+    prints_no_status = not first.status and not last.status
+    if not last.is_off and not (prints_no_status and last.code == IS_OFF):
+        raise _not_off(agent, node, f"cannot tell whether {node} is off ({last.exit_description})", last.line)
     return True
 
 
-def unfit(metadata: bytes) -> str:
-    """Why an agent with this metadata proves nothing, as what it does; empty if nothing is known against it."""
+def unfit_reason(metadata: bytes) -> str:
+    """Describe why an agent with this metadata proves nothing; "" if nothing is known against it."""
     if any(value not in (b"0", b"false", b"no") for value in _AUTOMATIC.findall(metadata)):
         return "leaves the node on: it takes something from it that it gets back by itself"
     return "" if _OFF.search(metadata) else "does not say that it can switch off"
 
 
 async def _metadata(agent: FenceAgent, node: str) -> bytes:
-    code, told = await _heard_of(agent, node, {"action": "metadata"}, keep=METADATA_BYTES, most=METADATA_BYTES)
+    code, output = await _run_agent(agent, node, {"action": "metadata"}, keep=METADATA_BYTES, max_bytes=METADATA_BYTES)
     if code != DONE:
-        raise _not_off(agent, node, f"does not report its metadata ({_ended(code)})", _last_line(told, agent))
-    return told
+        raise _not_off(agent, node, f"does not report its metadata ({_describe_exit(code)})", _last_line(output, agent))
+    return output
 
 
-def _not_off(agent: FenceAgent, node: str, what: str, said: str = "") -> NotOff:
+def _not_off(agent: FenceAgent, node: str, problem: str, output: str = "") -> NotOff:
     check = f"run {only_program(agent.program)} by hand, and look at [fencing.{node}] in enforcer.toml"
     confirm = f"find its boot id with enforcer who, and run: enforcer fence confirm {node} --boot-id ID"
-    error = NotOff(f"{agent.name} {what}", hint=f"{check}; if it is without power, {confirm}")
-    error.said = said
+    error = NotOff(f"{agent.name} {problem}", hint=f"{check}; if it is without power, {confirm}")
+    error.output = output
     return error
 
 
-def _ended(code: int) -> str:
+def _describe_exit(code: int) -> str:
     return f"exit status {code}" if code >= 0 else f"ended by signal {-code}"
 
 
-class _Answer(NamedTuple):
-    """What came of one call."""
+class _AgentResult(NamedTuple):
+    """The result of one call of the agent."""
 
     code: int  # negative: the signal
     line: str  # the last thing it said
@@ -137,33 +139,36 @@ class _Answer(NamedTuple):
         return self.code == IS_OFF and self.status == b"OFF"
 
     @property
-    def ended(self) -> str:
-        """How, in words."""
+    def exit_description(self) -> str:
+        """A description of how the agent exited."""
         if self.code == IS_OFF and not self.status:
-            return f"{_ended(self.code)} without 'Status: OFF', as for a wrong option"
-        return _ended(self.code)
+            return f"{_describe_exit(self.code)} without 'Status: OFF', as for a wrong option"
+        return _describe_exit(self.code)
 
 
-async def _call(agent: FenceAgent, node: str, action: str) -> _Answer:
-    """Raises NotOff as _heard_of does."""
+async def _call(agent: FenceAgent, node: str, action: str) -> _AgentResult:
+    """Run one action of the agent. Raises NotOff as ``_run_agent`` does."""
     options = {**agent.options, "nodename": node, "action": action}
-    code, heard = await _heard_of(agent, node, options, keep=KEPT_BYTES, most=MOST_BYTES)
-    told = _STATUS.findall(heard)
-    return _Answer(code, _last_line(heard, agent), told[-1].upper() if told else b"")
+    code, output = await _run_agent(agent, node, options, keep=KEPT_BYTES, max_bytes=MAX_BYTES)
+    statuses = _STATUS.findall(output)
+    return _AgentResult(code, _last_line(output, agent), statuses[-1].upper() if statuses else b"")
 
 
-async def _heard_of(
-    agent: FenceAgent, node: str, options: Mapping[str, str], *, keep: int, most: int
+async def _run_agent(
+    agent: FenceAgent, node: str, options: Mapping[str, str], *, keep: int, max_bytes: int
 ) -> tuple[int, bytes]:
-    """Exit code and the end of what it said. Raises NotOff if the program is none, lasts too long, or says too much."""
-    if what := untrusted(agent.program):
-        raise _not_off(agent, node, f"is not run: {only_program(agent.program)} {what}")
+    """Run the agent, and return its exit code and the end of its output.
+
+    Raises NotOff if the program cannot be run, takes too long, or prints too much.
+    """
+    if problem := untrusted_reason(agent.program):
+        raise _not_off(agent, node, f"is not run: {only_program(agent.program)} {problem}")
     try:
         return await run_async.run(
             (agent.program,),
             agent.timeout_s,
             keep=keep,
-            most=most,
+            most=max_bytes,
             with_errors=True,
             reads="".join(f"{name}={value}\n" for name, value in options.items()).encode(),
             env=ENVIRONMENT,
@@ -183,11 +188,11 @@ async def _heard_of(
         raise _not_off(agent, node, f"cannot be started: {error.strerror}") from None
 
 
-def _last_line(heard: bytes, agent: FenceAgent) -> str:
-    lines = [line.strip() for line in heard.decode("utf-8", "replace").splitlines()]
+def _last_line(output: bytes, agent: FenceAgent) -> str:
+    lines = [line.strip() for line in output.decode("utf-8", "replace").splitlines()]
     line = next((line for line in reversed(lines) if line), "")
     for option in sorted(agent.options.values(), key=len, reverse=True):
         value = re.escape(option.strip().strip('"') or option)
         whole = len(option) < SHORT_CHARS  # the 1 of lanplus = "1" is in every date
         line = re.sub(rf"(?<!\w){value}(?!\w)" if whole else value, "...", line)
-    return for_terminal(line, SAID_CHARS)
+    return for_terminal(line, OUTPUT_CHARS)

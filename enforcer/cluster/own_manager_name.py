@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The name that the cluster manager gives this boot. A file keeps it for a daemon that starts while that is down."""
+"""The name that the cluster manager gives this boot.
+
+A file keeps it for a daemon that starts while the manager is down.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ _FILE = "manager-name"  # in the run directory; it has the published entry
 
 
 class OwnManagerName:
-    """``changed()`` has the name published at once, because a resource may start and the node die right after."""
+    """This node's name in the cluster manager.
+
+    ``changed()`` has the name published at once, because a resource may start and the node die right after.
+    """
 
     def __init__(self, run_dir: Path, boot_id: str, changed: Callable[[], None]) -> None:
         self._file = run_dir / _FILE
@@ -26,15 +32,18 @@ class OwnManagerName:
             self._stored = stored if boot_id in manager_names.names_in([stored]) else ""
         self._entry = self._stored
 
-    def hear(self, name: str, cluster: str = "") -> None:
-        """Take note of an answer of the manager."""
+    def on_manager_answer(self, name: str, cluster: str = "") -> None:
+        """Record the name in an answer of the manager."""
         entry = manager_names.entry(self._boot_id, name, cluster) if name else ""
         if entry != self._entry:
             self._entry = entry
             self._changed()
 
     def entry(self) -> str:
-        """Return the entry to publish, or "". Each round calls it, so a file that found no room is written later."""
+        """Return the entry to publish, or "".
+
+        Each round calls it, so a file that found no space is written later.
+        """
         if self._entry != self._stored:
             with suppress(OSError):
                 atomic_file.write(self._file, self._entry + "\n")

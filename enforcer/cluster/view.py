@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a cluster manager knows, as far as a verdict may lean on it.
+"""The read-only interface to a cluster manager, as far as a verdict may depend on it.
 
 A view is no lease store: it cannot compare and set. So beside a lease store it may only object (no quorum, the resource
-runs elsewhere, a fencing is not confirmed), and bear witness that a node was fenced. One thing more it may do where
-there is no store for several nodes: vouch for the use by which the manager itself starts a resource of its own, for
-then the manager has seen to it that nobody else has it.
+runs elsewhere, a fencing is not confirmed), and confirm that a node was fenced. Where there is no store for several
+nodes, it may also vouch for the use by which the manager itself starts a resource of its own, because the manager has
+then ensured that nobody else has it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 
 
 class Quorum(StrEnum):
-    """Whether this node's side of the cluster may act."""
+    """The quorum of this node's side of the cluster."""
 
     HELD = "held"
     LOST = "lost"
@@ -25,15 +25,15 @@ class Quorum(StrEnum):
     NONE = "none"  # there is no cluster manager: no objection
 
 
-class Stance(StrEnum):
-    """What a view has to say about one use."""
+class OpinionKind(StrEnum):
+    """The kind of a view's opinion on one use."""
 
     OBJECTS = "objects"
     NO_OBJECTION = "no objection"  # the lease store decides
     VOUCHES = "vouches"  # the manager's own agent is at work: a permit needs no store for several nodes
 
 
-class Tool(StrEnum):
+class StorageTool(StrEnum):
     """A program of the host that changes storage while it is in use."""
 
     LVM = "LVM"
@@ -43,9 +43,12 @@ class Tool(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Opinion:
-    """A view's answer. ``reason`` is one clause, ``holder`` the node that has the resource, if the view knows."""
+    """A view's opinion on one use.
 
-    stance: Stance
+    ``reason`` is one clause, ``holder`` the node that has the resource, if the view knows.
+    """
+
+    kind: OpinionKind
     reason: str
     remedy: str = ""
     holder: str = ""
@@ -59,12 +62,15 @@ class Opinion:
     @property
     def objects(self) -> bool:
         """True if the use must be refused."""
-        return self.stance is Stance.OBJECTS
+        return self.kind is OpinionKind.OBJECTS
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
-    """What somebody wants to use. ``running``: it is in use on this node already, since before anybody asked."""
+class UseQuery:
+    """A use of a device on which the view's opinion is requested.
+
+    ``running``: it is in use on this node already, since before anybody asked.
+    """
 
     dev: DevNum | None
     resources: tuple[ResourceId, ...]
@@ -73,39 +79,43 @@ class Use:
     running: bool = False
     tid: int = 0  # the task that asks and waits, 0 if none does
     budget_s: float = 0.0  # how long whoever asks can wait, if that is longer than the view waits by itself
-    tool: Tool | None = None  # the program that asks
+    tool: StorageTool | None = None  # the program that asks
     is_disk: bool = False  # a disk, a partition or a multipath map: no stop of a resource removes it
     reloads: DevNum | None = None  # the map that gets the table
     leased: bool = False  # an open under a lease of the store for one node. Doubt is no objection to it
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
-    """What a device path in the manager's configuration means on this node now."""
+class ResolvedDevice:
+    """The device and resources to which a path in the manager's configuration leads on this node."""
 
     dev: DevNum
     resources: tuple[ResourceId, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Fencing:
-    """One fencing that the manager tells of. ``key`` stays the same from one look to the next."""
+class FencingEvent:
+    """One fencing that the manager reports.
+
+    ``key`` stays the same from one read to the next.
+    """
 
     node: str
     key: str
     done: bool  # confirmed; a failed one is told by nobody
     at_s: float | None = None  # when it was done, in seconds since 1970, if the manager says it in a way we can read
     by_hand: bool = False  # somebody has answered for it that the node is off
-    doubt: str = ""  # why the node may run on although this is done; empty if the boot that it struck is over
+    # Why the node may run on although this is done; empty if the boot that it struck is over.
+    uncertain_reason: str = ""
     abandoned: bool = False  # not done, and the node that waited for its end is lost: nobody will tell it
 
 
 @dataclass(frozen=True, slots=True)
-class Health:
-    """How the cluster looks from here, for people."""
+class ClusterHealth:
+    """The state of the cluster as seen from this node, for people."""
 
     quorum: Quorum
-    said: str  # one line
+    summary: str  # one line
 
 
 class ClusterView(Protocol):
@@ -114,25 +124,30 @@ class ClusterView(Protocol):
     name: str
 
     async def close(self) -> None:
-        """Let go of connections and children."""
+        """Close connections, and stop child processes."""
 
     async def quorum(self) -> Quorum:
-        """Never raises for a silent cluster manager: that is UNKNOWN."""
+        """Return the quorum. A silent cluster manager gives UNKNOWN, never an exception."""
 
-    async def opinion(self, use: Use) -> Opinion:
-        """By what the manager says after this call, or the same start of a resource, began.
+    async def opinion(self, use: UseQuery) -> Opinion:
+        """Return the opinion on a use, based on a fresh answer of the manager.
 
-        For ``Use.leased``, an older answer may do. Raises nothing for the manager's sake.
+        That answer is from after this call, or the same start of a resource, began.
+
+        For ``UseQuery.leased``, an older answer may do. Raises nothing for the manager's sake.
         """
 
-    async def fencings(self) -> tuple[Fencing, ...]:
-        """Those that are under way or confirmed. Raises StoreUnavailable if the manager does not answer."""
+    async def fencings(self) -> tuple[FencingEvent, ...]:
+        """Return the fencings that are under way or confirmed.
 
-    def recent_fencings(self) -> tuple[Fencing, ...]:
-        """Those of the manager's last answer, if it was asked a moment ago; otherwise none. It asks nothing."""
+        Raises StoreUnavailable if the manager does not answer.
+        """
 
-    async def health(self) -> Health:
-        """For ``enforcer status``. Raises nothing."""
+    def recent_fencings(self) -> tuple[FencingEvent, ...]:
+        """Return the fencings of the manager's last answer if it is recent, else none. It asks nothing."""
+
+    async def health(self) -> ClusterHealth:
+        """Return the cluster's health, for ``enforcer status``. Raises nothing."""
 
 
 class NoCluster:
@@ -146,14 +161,14 @@ class NoCluster:
     async def quorum(self) -> Quorum:
         return Quorum.NONE
 
-    async def opinion(self, use: Use) -> Opinion:
-        return Opinion(Stance.NO_OBJECTION, "there is no cluster manager")
+    async def opinion(self, use: UseQuery) -> Opinion:
+        return Opinion(OpinionKind.NO_OBJECTION, "there is no cluster manager")
 
-    async def fencings(self) -> tuple[Fencing, ...]:
+    async def fencings(self) -> tuple[FencingEvent, ...]:
         return ()
 
-    def recent_fencings(self) -> tuple[Fencing, ...]:
+    def recent_fencings(self) -> tuple[FencingEvent, ...]:
         return ()
 
-    async def health(self) -> Health:
-        return Health(Quorum.NONE, "none configured")
+    async def health(self) -> ClusterHealth:
+        return ClusterHealth(Quorum.NONE, "none configured")

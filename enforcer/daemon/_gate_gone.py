@@ -10,17 +10,20 @@ from enforcer import settings
 from enforcer.daemon.base import lock
 from enforcer.daemon.offline.detached import _publish
 from enforcer.linux.files import file_lock
-from enforcer.node.no_gate import TELLING, TELLING_S
+from enforcer.node.no_gate import PUBLISH_LOCK, PUBLISH_TIMEOUT_S
 from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings
 from enforcer.util.errors import EnforcerError
 
 
 def publish(chosen: Settings) -> str:
-    """Return why it has failed, or "". A daemon that starts meanwhile waits, and so has the last word."""
+    """Publish that no gate is loaded, and return an error message, or "".
+
+    A daemon that starts in the meantime waits for the lock, and so publishes last.
+    """
     run_dir = Path(chosen.paths.run_dir)
     try:
-        with file_lock.held(run_dir / TELLING, TELLING_S):
+        with file_lock.locked(run_dir / PUBLISH_LOCK, PUBLISH_TIMEOUT_S):
             if is_locked(run_dir / lock.LOCK) or Path(chosen.paths.bpffs).exists():
                 return "enforcerd has started meanwhile"
             _publish(chosen)
@@ -31,7 +34,7 @@ def publish(chosen: Settings) -> str:
 
 if __name__ == "__main__":
     try:
-        found = settings.for_repair(sys.argv[1] or None)
+        found = settings.load_for_repair(sys.argv[1] or None)
     except EnforcerError:  # the remembered cluster stands in for a file with a mistake
-        found = settings.for_repair()
+        found = settings.load_for_repair()
     sys.exit(publish(found) or 0)

@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence
 
-    from enforcer.daemon.starting import Starting
+    from enforcer.daemon.starting import StartProgress
     from enforcer.settings import Settings
 
 _DETACH = "enforcerd --detach"
 
 
 def parser() -> Parser:
-    """The command line, for ``main`` and for the tests of the manual page."""
+    """Build the argument parser, for ``main`` and for the tests of the manual page."""
     made = Parser(
         prog="enforcerd",
         description="Asks the cluster before anything is mounted on this node.",
@@ -51,24 +51,27 @@ def parser() -> Parser:
 
 
 def kernel_switch(cmdline: str) -> str:
-    """``off``, ``audit`` or "" from the kernel command line: the way in from an emergency shell."""
+    """Return ``off``, ``audit`` or "" from the kernel command line.
+
+    It is the way in from an emergency shell.
+    """
     found = [word.partition("=")[2] for word in cmdline.split() if word.startswith("enforcer=")]
     return found[-1] if found and found[-1] in ("off", "audit") else ""
 
 
-def _detach(chosen: Settings) -> int:
+def _detach(loaded_settings: Settings) -> int:
     from pathlib import Path
 
     from enforcer.daemon.base import lock
     from enforcer.daemon.offline import detaching
 
-    with lock.held(Path(chosen.paths.run_dir)):
-        there = detaching.unload(chosen, _DETACH)
-        print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
-        if there and (unrecorded := detaching.record(chosen, _DETACH)):
+    with lock.held(Path(loaded_settings.paths.run_dir)):
+        was_loaded = detaching.unload(loaded_settings, _DETACH)
+        print("enforcerd: the gate is out of force" if was_loaded else "enforcerd: no gate was in force", flush=True)
+        if was_loaded and (unrecorded := detaching.record_detach(loaded_settings, _DETACH)):
             print(f"enforcerd: {for_terminal(unrecorded, 2048)}", flush=True)
-        for sentence in detaching.clean_up(chosen):
-            print(f"enforcerd: {for_terminal(sentence, 2048)}", flush=True)
+        for message in detaching.clean_up(loaded_settings):
+            print(f"enforcerd: {for_terminal(message, 2048)}", flush=True)
     return Exit.OK
 
 
@@ -78,22 +81,24 @@ def _run(options: Namespace) -> int:
             "enforcerd must be started by root", hint="sudo enforcerd, or systemctl start enforcerd"
         )
     with quiet_interrupt():
-        from enforcer.daemon.starting import watched
-    with watched() as starting:
+        from enforcer.daemon.starting import watch_start
+    with watch_start() as starting:
         return _start(options, starting)
 
 
-def _start(options: Namespace, starting: Starting) -> int:
+def _start(options: Namespace, starting: StartProgress) -> int:
     with quiet_interrupt():
         from dataclasses import replace
         from pathlib import Path
 
         from enforcer import settings
     if options.detach:
-        return _detach(settings.for_repair(options.config, only_if_pinned=True))
-    chosen = settings.for_start(options.config)
+        return _detach(settings.load_for_repair(options.config, only_if_pinned=True))
+    loaded_settings = settings.load_for_start(options.config)
     if options.policy:
-        chosen = replace(chosen, paths=replace(chosen.paths, policy_dirs=tuple(str(p) for p in options.policy)))
+        loaded_settings = replace(
+            loaded_settings, paths=replace(loaded_settings.paths, policy_dirs=tuple(str(p) for p in options.policy))
+        )
     switch = kernel_switch(Path("/proc/cmdline").read_text(errors="replace"))
     if switch == "off":
         print("enforcerd: the kernel command line says enforcer=off, so nothing is enforced")
@@ -101,38 +106,41 @@ def _start(options: Namespace, starting: Starting) -> int:
     if linux_switch.is_off():
         raise BadConfiguration("the gate is switched off on this node", hint="enforcer on")
     with quiet_interrupt():
-        from enforcer.daemon.config.policies import first_policy
+        from enforcer.daemon.config.policies import load_first_policy
         from enforcer.kernel import prerequisites
         from enforcer.linux.processes import priority
-    first_policy(chosen, given=bool(options.policy))  # its mistakes are told on any machine
+    load_first_policy(loaded_settings, given=bool(options.policy))  # its mistakes are told on any machine
     prerequisites.require()
-    priority.go_first("enforcerd")
+    priority.raise_priority("enforcerd")
     with quiet_interrupt():
         import asyncio
 
         from enforcer.daemon.base import lock
-        from enforcer.daemon.base.loop import Loop
+        from enforcer.daemon.base.loop import DaemonLoop
         from enforcer.daemon.signals import serve
         from enforcer.node import no_gate
-    with lock.held(Path(chosen.paths.run_dir)):
-        starting.tell_keeper(Path(chosen.paths.run_dir))
-        no_gate.await_helper(Path(chosen.paths.run_dir))
+    with lock.held(Path(loaded_settings.paths.run_dir)):
+        starting.notify_keeper(Path(loaded_settings.paths.run_dir))
+        no_gate.await_helper(Path(loaded_settings.paths.run_dir))
 
         def ready() -> None:
-            starting.end()
-            no_gate.forget(Path(chosen.paths.run_dir))
+            starting.stop()
+            no_gate.clear_flags(Path(loaded_settings.paths.run_dir))
 
         audit_only = options.audit_only or switch == "audit"
         pinned = not options.no_pin
         given = bool(options.policy)
-        with asyncio.Runner(loop_factory=Loop) as runner:
-            runner.run(serve(chosen, pinned=pinned, audit_only=audit_only, ready=ready, policy_given=given))
+        with asyncio.Runner(loop_factory=DaemonLoop) as runner:
+            runner.run(serve(loaded_settings, pinned=pinned, audit_only=audit_only, ready=ready, policy_given=given))
     return Exit.OK
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run; returns the exit code, unless a thread that never ends would keep the process: then it ends here."""
-    hangup.note()
+    """Run the daemon, and return the exit code.
+
+    If a thread that never ends would keep the process alive, the process exits here.
+    """
+    hangup.start_recording()
     code = _main(arguments)
     import threading  # logging has loaded it by now
 
@@ -153,7 +161,7 @@ def _main(arguments: Sequence[str] | None) -> int:
         format="enforcerd: %(message)s",
         stream=sys.stderr,
     )
-    room.tell_once()
+    room.install_log_filter()
     try:
         return int(_run(options))
     except EnforcerError as error:
@@ -170,7 +178,7 @@ def _main(arguments: Sequence[str] | None) -> int:
         return int(Exit.NOT_INSTALLED)
     except OSError as error:
         sys.stderr.write(f"enforcerd: {for_terminal(str(error), 2048)}\n")
-        room.wait_in_unit(error)
+        room.wait_for_space_in_unit(error)
         return int(Exit.FAILURE)
     except KeyboardInterrupt:
         return INTERRUPTED

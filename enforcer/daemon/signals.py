@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One daemon on one loop, and what signals tell it: SIGTERM and SIGINT to end, SIGHUP to read the policy again."""
+"""Run the daemon with its signal handlers: SIGTERM and SIGINT stop it, SIGHUP reloads."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from enforcer.daemon.base.notify import notify
-from enforcer.daemon.judging.gate import in_force
+from enforcer.daemon.judging.gate import open_gate
 from enforcer.daemon.service import Service
-from enforcer.daemon.wiring.core import Start
-from enforcer.linux.activity import Activity
+from enforcer.daemon.wiring.core import StartOptions
+from enforcer.linux.activity import ActivityMonitor
 from enforcer.linux.processes import hangup
 from enforcer.linux.processes.mlock import lock_memory
 from enforcer.settings import Settings
@@ -27,29 +27,31 @@ HUNG_S = 30.0  # a slow loop gets twice as long, which is within the 90 s that s
 
 
 async def serve(
-    chosen: Settings,
+    settings: Settings,
     *,
     pinned: bool,
     audit_only: bool,
     ready: Callable[[], None] = lambda: None,
     policy_given: bool = False,
 ) -> None:
-    """Serve until it is told to end. Raises EnforcerError if it cannot start."""
+    """Serve until a signal stops the daemon. Raises EnforcerError if it cannot start."""
 
-    def began() -> None:
+    def on_ready() -> None:
         ready()
-        feed_watchdog(max(HUNG_S, 2 * chosen.keeper.progress_timeout_s))
+        feed_watchdog(max(HUNG_S, 2 * settings.keeper.progress_timeout_s))
         loop.run_in_executor(None, functools.partial(lock_memory, log, as_used=True))  # it may wait for the disk
 
-    gate = in_force(
-        Path(chosen.paths.bpffs) if pinned else None, Path(chosen.paths.run_dir), protect=chosen.daemon.protect
+    gate = open_gate(
+        Path(settings.paths.bpffs) if pinned else None, Path(settings.paths.run_dir), protect=settings.daemon.protect
     )
-    service = Service(Start(chosen, pinned=pinned, audit_only=audit_only, policy_given=policy_given), gate, began)
+    service = Service(
+        StartOptions(settings, pinned=pinned, audit_only=audit_only, policy_given=policy_given), gate, on_ready
+    )
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, service.stop)
     loop.add_signal_handler(signal.SIGHUP, service.reload)
-    if hangup.noted():
+    if hangup.was_received():
         service.reload()
     await service.run()
 
@@ -62,24 +64,24 @@ def feed_watchdog(limit_s: float) -> None:
     if "NOTIFY_SOCKET" not in os.environ:
         return
     loop = asyncio.get_running_loop()
-    meal_s = limit_s / 6
+    interval_s = limit_s / 6
     fed_s = time.monotonic()
 
     def feed() -> None:
         nonlocal fed_s
         fed_s = time.monotonic()
         notify("WATCHDOG=1")
-        loop.call_later(meal_s, feed)
+        loop.call_later(interval_s, feed)
 
-    def stand_in() -> None:
-        activity = Activity(os.getpid())
+    def feed_from_thread() -> None:
+        activity = ActivityMonitor(os.getpid())
         while not loop.is_closed():
-            time.sleep(meal_s)
-            if not 2 * meal_s < time.monotonic() - fed_s < limit_s + meal_s:
-                activity = Activity(os.getpid())  # what the loop did before it was late does not count
-            elif activity.works():
+            time.sleep(interval_s)
+            if not 2 * interval_s < time.monotonic() - fed_s < limit_s + interval_s:
+                activity = ActivityMonitor(os.getpid())  # what the loop did before it was late does not count
+            elif activity.has_progressed():
                 notify("WATCHDOG=1")
 
     notify(f"WATCHDOG_USEC={int(limit_s * 1e6)}")
     feed()
-    threading.Thread(target=stand_in, name="watchdog", daemon=True).start()
+    threading.Thread(target=feed_from_thread, name="watchdog", daemon=True).start()

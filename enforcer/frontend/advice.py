@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Advice to run ``fence confirm`` or set the taint. A false statement destroys a filesystem, so a warning leads."""
+"""Put a warning before each piece of advice to run ``fence confirm`` or to set the taint.
+
+A false confirmation destroys a filesystem.
+"""
 
 from __future__ import annotations
 
@@ -13,27 +16,27 @@ _WORD = r"""(?>(?:"'"|'[^']*'|[^\s;,])+)"""
 _COMMAND = re.compile(
     rf"(?:enforcer fence confirm|kubectl taint node) ({_WORD}) (?:--boot-id |node.kubernetes.io/out-of-service=){_WORD}"
 )
-_FENCES = re.compile("fence confirm|kubectl taint")
-_THEN = "and only then:"
+_FENCING_COMMAND = re.compile("fence confirm|kubectl taint")
+_WARNING_END = "and only then:"
 
 
 def warning(node: str) -> str:
-    """The line before the command."""
-    return f"make sure that {node} is off or cut off from the storage, {_THEN}"
+    """Return the warning line that precedes the command."""
+    return f"make sure that {node} is off or cut off from the storage, {_WARNING_END}"
 
 
 def offers_confirm(text: str) -> bool:
-    """True if the text holds the whole command."""
-    return _FENCES.search(text) is not None and _COMMAND.search(text) is not None
+    """Return True if the text contains a complete fencing command."""
+    return _FENCING_COMMAND.search(text) is not None and _COMMAND.search(text) is not None
 
 
 def is_warning(line: str) -> bool:
-    """True if the command may follow this line."""
-    return line.endswith(_THEN)
+    """Return True if a fencing command may follow this line."""
+    return line.endswith(_WARNING_END)
 
 
-def lines(text: str, *, warned: bool = False) -> list[str]:
-    """Split a text, so that each such command has a line of its own below a warning.
+def split_with_warnings(text: str, *, warned: bool = False) -> list[str]:
+    """Split a text, so that each fencing command has a line of its own below a warning.
 
     ``warned``: the line before the text is a warning.
     """
@@ -49,26 +52,26 @@ def lines(text: str, *, warned: bool = False) -> list[str]:
 
 
 def warning_for(hint: str) -> str:
-    """The warning for a hint that stays in one piece; "" if it names neither command."""
+    """Return the warning for a hint that stays in one piece, or "" if it names neither command."""
     nodes = dict.fromkeys(command[1] for command in _COMMAND.finditer(hint))
-    return warning(" and ".join(nodes) or "the node") if _FENCES.search(hint) else ""
+    return warning(" and ".join(nodes) or "the node") if _FENCING_COMMAND.search(hint) else ""
 
 
-def of_hint(hint: str) -> list[str]:
-    """The lines of a hint. The warning guards the step that fences, and the steps before that need none.
+def hint_lines(hint: str) -> list[str]:
+    """Split a hint into lines, with a warning before the step that fences. Earlier steps need none.
 
     A hint may come from a daemon of any version, so only the command itself tells that it needs the warning.
     """
-    fences = _FENCES.search(hint)
+    fences = _FENCING_COMMAND.search(hint)
     if not fences:
         return [f"hint: {hint}"] if hint else []
     before, _, lead = hint[: fences.start()].rpartition("; ")
-    return [*of_hint(before), warning_for(hint), f"hint: {lead}{hint[fences.start() :]}"]
+    return [*hint_lines(before), warning_for(hint), f"hint: {lead}{hint[fences.start() :]}"]
 
 
-def left_reservation(told: Mapping[str, object]) -> str:
-    """The sentence for an entry of ``reservations_left``."""
+def describe_left_reservation(entry: Mapping[str, object]) -> str:
+    """Describe an entry of ``reservations_left``."""
     return (
-        f"{json_fields.text(told, 'lun')}: {json_fields.text(told, 'why', 1024)}; "
-        f"{json_fields.text(told, 'remedy', 1024)}"
+        f"{json_fields.text(entry, 'lun')}: {json_fields.text(entry, 'why', 1024)}; "
+        f"{json_fields.text(entry, 'remedy', 1024)}"
     )

@@ -23,46 +23,60 @@ if TYPE_CHECKING:
     from typing import Final
 
 SCHEMA: Final = 1
-_LOOK: Final = "systemctl status enforcerd; journalctl -u enforcerd -n 50"
+_STATUS_HINT: Final = "systemctl status enforcerd; journalctl -u enforcerd -n 50"
 #: The least limits of verbs that read all disks first. A failover must not fail because a busy node is slow at that.
-_SLOW_S: Final = {"hold-layers": 60.0}
-_MOST = 64 * 1024 * 1024
+_MIN_TIMEOUTS_S: Final = {"hold-layers": 60.0}
+_MAX_REPLY_BYTES = 64 * 1024 * 1024
 
 
 class Refused(EnforcerError):
-    """The daemon answered, and its answer is no. Its own exit code is ours."""
+    """The daemon has refused a request.
+
+    The error carries the daemon's exit code.
+    """
 
     def __init__(self, message: str, hint: str, code: int) -> None:
         super().__init__(message, hint=hint)
         self.exit_code = Exit(code) if code in {int(known) for known in Exit} else Exit.FAILURE
 
 
-class Client:
-    """Asks the daemon. Every call is a connection of its own."""
+class ControlClient:
+    """Client of the daemon's control socket.
+
+    Every call opens its own connection.
+    """
 
     def __init__(self, path: Path | str = CONTROL_SOCKET, *, timeout: float = 10.0) -> None:
         self._path = path
         self._timeout = timeout
 
     def ask(self, verb: str, fields: Mapping[str, object] | None = None) -> Mapping[str, object]:
-        """The ``data`` of the reply. Raises NotRunning, PermissionRefused or Refused."""
-        for reply in self._talk(verb, fields or {}, max(self._timeout, _SLOW_S.get(verb, 0.0))):
-            return mapping(_accepted(reply), "data")
-        raise NotRunning("enforcerd closed the connection without an answer", hint=_LOOK)
+        """Send a request, and return the ``data`` of the reply.
+
+        Raises NotRunning, PermissionRefused or Refused.
+        """
+        for reply in self._exchange(verb, fields or {}, max(self._timeout, _MIN_TIMEOUTS_S.get(verb, 0.0))):
+            return mapping(_raise_if_refused(reply), "data")
+        raise NotRunning("enforcerd closed the connection without an answer", hint=_STATUS_HINT)
 
     def follow(self, fields: Mapping[str, object] | None = None) -> Iterator[Mapping[str, object]]:
-        """Records as they happen, until the daemon stops."""
+        """Yield records as they are written, until the daemon stops."""
         return self.stream("follow", fields or {})
 
     def stream(self, verb: str, fields: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
-        """The objects that the daemon sends for a verb without an end, until it stops. Raises as :meth:`ask` does."""
-        for reply in self._talk(verb, fields, None):
+        """Yield the objects that the daemon sends for a streaming verb, until it stops.
+
+        Raises as :meth:`ask` does.
+        """
+        for reply in self._exchange(verb, fields, None):
             if "ok" not in reply:
                 yield reply
-            elif "data" in _accepted(reply):
+            elif "data" in _raise_if_refused(reply):
                 yield mapping(reply, "data")
 
-    def _talk(self, verb: str, fields: Mapping[str, object], timeout: float | None) -> Iterator[Mapping[str, object]]:
+    def _exchange(
+        self, verb: str, fields: Mapping[str, object], timeout: float | None
+    ) -> Iterator[Mapping[str, object]]:
         request = to_json({"schema": SCHEMA, "verb": verb, **fields}) + "\n"
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as connection:
@@ -71,8 +85,8 @@ class Client:
                 connection.sendall(request.encode("ascii"))
                 connection.settimeout(timeout)
                 with connection.makefile("rb") as replies:
-                    while line := replies.readline(_MOST):
-                        yield _parsed(line)
+                    while line := replies.readline(_MAX_REPLY_BYTES):
+                        yield _parse_reply(line)
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise NotListening(
                 f"enforcerd is not running: nobody listens at {self._path}", hint=start_advice()
@@ -85,15 +99,15 @@ class Client:
         except TimeoutError as error:
             raise NotRunning(
                 f"enforcerd did not answer within {timeout or self._timeout:g} s",
-                hint=_LOOK,
+                hint=_STATUS_HINT,
             ) from error
         except ConnectionError as error:
-            raise NotRunning("enforcerd closed the connection", hint=_LOOK) from error
+            raise NotRunning("enforcerd closed the connection", hint=_STATUS_HINT) from error
         except OSError as error:
             raise EnforcerError(f"{self._path}: {error.strerror or error}") from error
 
 
-def _parsed(line: bytes) -> Mapping[str, object]:
+def _parse_reply(line: bytes) -> Mapping[str, object]:
     try:
         value = json.loads(line)
     except (ValueError, RecursionError):
@@ -105,8 +119,8 @@ def _parsed(line: bytes) -> Mapping[str, object]:
     return value
 
 
-def _accepted(reply: Mapping[str, object]) -> Mapping[str, object]:
+def _raise_if_refused(reply: Mapping[str, object]) -> Mapping[str, object]:
     if reply.get("ok") is True:
         return reply
-    sentence = text(reply, "error", 1024) or "the daemon refused, and did not say why"
-    raise Refused(sentence, text(reply, "hint", 1024), number(reply, "exit") or int(Exit.FAILURE))
+    message = text(reply, "error", 1024) or "the daemon refused, and did not say why"
+    raise Refused(message, text(reply, "hint", 1024), number(reply, "exit") or int(Exit.FAILURE))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where a verb's answer goes: JSON for programs, text for people, colours only for a terminal.
+"""A verb's output: JSON for programs, text for people, colours only for a terminal.
 
 rich is imported when something is drawn, and only then: the JSON of a broken machine must not hang on it.
 """
@@ -32,33 +32,36 @@ class Output:
         self._console: Console | None = None
 
     def json(self, value: Mapping[str, object]) -> None:
-        """One object on one line."""
+        """Write one object on one line."""
         self._stream.write(to_json(value) + "\n")
         self._stream.flush()
 
-    def line(self, text: str = "", *, at_once: bool = False) -> None:
-        """One line of text that is already escaped. ``at_once``: somebody waits for it."""
+    def line(self, text: str = "", *, flush: bool = False) -> None:
+        """Write one line of text that is already escaped. Use ``flush`` if somebody waits for it."""
         self._stream.write(text + "\n")
-        if at_once:
+        if flush:
             self._stream.flush()
 
-    def draw(self, *things: RenderableType, crop: bool = True) -> None:
-        """Tables and styled text. ``crop``: what goes beyond the terminal's width is cut off.
+    def draw(self, *renderables: RenderableType, crop: bool = True) -> None:
+        """Draw tables and styled text. With ``crop``, what exceeds the terminal's width is cut off.
 
         A text that offers ``fence confirm`` gets its warning, unless it is indented below one.
         """
-        for thing in things:
-            said = getattr(thing, "plain", "")  # of a text; a table has none
-            if advice.offers_confirm(said):
-                self.advise(said, warned=said.startswith(" "), style=str(getattr(thing, "style", "")))
+        for renderable in renderables:
+            plain = getattr(renderable, "plain", "")  # of a text; a table has none
+            if advice.offers_confirm(plain):
+                self.advise(plain, warned=plain.startswith(" "), style=str(getattr(renderable, "style", "")))
             else:
-                self.console.print(thing, crop=crop)
+                self.console.print(renderable, crop=crop)
         self._stream.flush()
 
     def advise(self, text: str, *, warned: bool = False, style: str = "") -> None:
-        """Escaped text that offers ``fence confirm``: its warning comes first, and no terminal width folds it."""
+        """Print escaped text that offers ``fence confirm``, after its warning.
+
+        The command is never folded, whatever the terminal's width.
+        """
         indent = " " * max(2, len(text) - len(text.lstrip(" ")))
-        for line in advice.lines(text, warned=warned):
+        for line in advice.split_with_warnings(text, warned=warned):
             if advice.offers_confirm(line):
                 self.console.print(indent + line, style=style, soft_wrap=True)
             else:
@@ -71,7 +74,10 @@ class Output:
         return (answers or sys.stdin).readline().strip().lower() in ("y", "yes")
 
     def require_yes(self, question: str, *, hint: str = "add --yes") -> None:
-        """Ask on the terminal before a change. Raises UsageError without one, and EnforcerError unless it agrees."""
+        """Ask on the terminal before a change.
+
+        Raises UsageError without a terminal, and EnforcerError unless the user agrees.
+        """
         if not (sys.stdin and sys.stdin.isatty()):
             raise UsageError("nothing was changed, because there is no terminal to ask on", hint=hint)
         if not self.confirm(question):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the daemon's socket and the audit log by [paths] of the settings."""
+"""Find the daemon's socket and the audit log from [paths] of the settings."""
 
 from __future__ import annotations
 
@@ -14,21 +14,30 @@ if TYPE_CHECKING:
 
 
 def control_socket(config: str | Path | None = None) -> str:
-    """Find the socket. One in the usual place counts: a new run_dir waits for a reboot, and settings load slowly."""
+    """Find the daemon's socket, preferring one in the default place.
+
+    A new run_dir waits for a reboot, and settings load slowly.
+    """
     if os.access(CONTROL_SOCKET, os.F_OK):
         return CONTROL_SOCKET
-    return _moved(CONTROL_SOCKET, (directories(config) or {}).get("run_dir"))
+    return _relocated(CONTROL_SOCKET, (directories(config) or {}).get("run_dir"))
 
 
 def audit_log() -> str:
-    """Find this node's log. Warn if the settings cannot tell, because an old log may lie in the usual place."""
+    """Find this node's audit log.
+
+    It warns if the settings cannot be read, because an old log may lie in the default place.
+    """
     if (found := directories()) is None:
         print("enforcer: the settings cannot be read, so log_dir is ignored: enforcer config check", file=sys.stderr)
-    return _moved(AUDIT_LOG, (found or {}).get("log_dir"))
+    return _relocated(AUDIT_LOG, (found or {}).get("log_dir"))
 
 
 def directories(config: str | Path | None = None) -> dict[str, str] | None:
-    """Read [paths] alone, so that a mistake elsewhere hides no running daemon. None if the file cannot be read."""
+    """Read only [paths], so that an error elsewhere hides no running daemon.
+
+    It returns None if the file cannot be read.
+    """
     from enforcer.policy.document import parse_bytes, read_bytes
 
     file = str(config or SETTINGS_FILE)
@@ -40,5 +49,5 @@ def directories(config: str | Path | None = None) -> dict[str, str] | None:
     return {key: path for key, path in stated if isinstance(path, str) and path.startswith("/") and path.isprintable()}
 
 
-def _moved(usual: str, directory: str | None) -> str:
-    return f"{directory}/{usual.rpartition('/')[2]}" if directory else usual
+def _relocated(default_path: str, directory: str | None) -> str:
+    return f"{directory}/{default_path.rpartition('/')[2]}" if directory else default_path

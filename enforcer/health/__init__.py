@@ -1,2 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Pure functions that make findings (``model/findings.py``) of this node's status and of the other nodes' states."""
+"""Pure functions that derive findings from this node's status and the other nodes' states.
+
+See ``model/findings.py``.
+"""

@@ -7,38 +7,38 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from enforcer.health import own
-from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, some
+from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, format_names
 from enforcer.util.json_fields import mappings, text, texts
 
 
 def findings(status: Mapping[str, object]) -> list[Finding]:
-    """Return them in the order of their urgency. All texts are escaped."""
+    """Return the findings of a status, most urgent first. All texts are escaped."""
     if "findings" not in status:
         return [finding("daemon-older")]  # no findings would read as a healthy node
-    return [_one(each) for each in mappings(status, "findings")]
+    return [_parse_finding(each) for each in mappings(status, "findings")]
 
 
-def with_nodes(cluster: Mapping[str, object]) -> list[Finding]:
-    """Read the answer to ``cluster-status``. A finding that several nodes have comes once, with their names."""
+def cluster_findings(cluster: Mapping[str, object]) -> list[Finding]:
+    """Read the answer to ``cluster-status``. A finding of several nodes comes once, with their names."""
     nodes: dict[Finding, list[str]] = {}
     for each in mappings(cluster, "findings"):
-        nodes.setdefault(_one(each), []).append(text(each, "node"))
+        nodes.setdefault(_parse_finding(each), []).append(text(each, "node"))
     return [
         found
         if found.code in (*BETWEEN_NODES, "stranded")
-        else replace(found, message=f"{some(names)}: {found.message}")
+        else replace(found, message=f"{format_names(names)}: {found.message}")
         for found, names in nodes.items()
     ]
 
 
-def _one(told: Mapping[str, object]) -> Finding:
-    """Undo ``Finding.as_json``. A severity of a later version counts as a warning."""
+def _parse_finding(raw: Mapping[str, object]) -> Finding:
+    """Parse the output of ``Finding.as_json``. A severity of a later version counts as a warning."""
     return Finding(
-        text(told, "code"),
-        next((each for each in Severity if each == told.get("severity")), Severity.WARNING),
-        text(told, "subject"),
-        text(told, "message", 2 * own.SENTENCE),
-        text(told, "remedy", own.SENTENCE),
-        told.get("accepted") is True,
-        texts(told, "disks"),
+        text(raw, "code"),
+        next((each for each in Severity if each == raw.get("severity")), Severity.WARNING),
+        text(raw, "subject"),
+        text(raw, "message", 2 * own.MAX_MESSAGE_CHARS),
+        text(raw, "remedy", own.MAX_MESSAGE_CHARS),
+        raw.get("accepted") is True,
+        texts(raw, "disks"),
     )

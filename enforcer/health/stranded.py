@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The finding of stranded leases, and what they change in the remedies for their holder."""
+"""Findings for stranded leases, and their effect on the remedies for their holder."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from shlex import quote
 from typing import cast
 
 from enforcer.model.disks.volumes import WISHES
-from enforcer.model.findings import Finding, finding, some
-from enforcer.model.lease import UNHEARD, HeldLease, Liveness
+from enforcer.model.findings import Finding, finding, format_names
+from enforcer.model.lease import UNREPORTED, HeldLease, Liveness
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 _TAINT = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
@@ -39,7 +39,7 @@ def sections(leases: Iterable[HeldLease]) -> dict[str, object]:
 def with_blockers(
     status: Mapping[str, object], blockers: Iterable[HeldLease], fenced: Container[tuple[str, str]]
 ) -> dict[str, object]:
-    """Add the other records of silent boots to the section ``stranded``, which keeps one entry for each boot."""
+    """Add the other records of silent boots to the section ``stranded``, one entry for each boot."""
     boots: dict[tuple[str, str], dict[str, object]] = {}
     for boot in (*mappings(status, "stranded"), *mappings(sections(blockers), "stranded")):
         entry = boots.setdefault((text(boot, "node"), text(boot, "boot_id")), {**boot})
@@ -53,29 +53,29 @@ def findings(status: Mapping[str, object]) -> Iterator[Finding]:
     spared = {text(missed, "node") for missed in mappings(status, "missed_keys")}
     for boot in mappings(status, "stranded"):
         node = text(boot, "node")
-        said = f"{some(texts(boot, 'resources'))}: stranded, {node} is gone but may still write"
+        message = f"{format_names(texts(boot, 'resources'))}: stranded, {node} is gone but may still write"
         if boot.get("reserved") and node not in spared:
-            said += f"; a use on a node with [lost] reservation evicts {node} first"
-        yield finding("stranded", node, said, _to_free(boot, text(mapping(status, "store"), "kind")))
+            message += f"; a use on a node with [lost] reservation evicts {node} first"
+        yield finding("stranded", node, message, _remedy_to_free(boot, text(mapping(status, "store"), "kind")))
 
 
-def _to_free(boot: Mapping[str, object], store: str) -> str:
+def _remedy_to_free(boot: Mapping[str, object], store: str) -> str:
     node, boot_id = text(boot, "node"), text(boot, "boot_id")
     command = f"enforcer fence confirm {quote(node)} --boot-id {quote(boot_id)}"
     if boot.get("name_in_use"):  # a taint would hit the machine that runs
         return f"make sure that {node} is off, or has rebooted and is not a clone, and only then: {command}"
-    if store == "kubernetes" and not boot_id.startswith(UNHEARD):
+    if store == "kubernetes" and not boot_id.startswith(UNREPORTED):
         command = f"kubectl taint node {quote(node)} {_TAINT}"
     return f"make sure that {node} is off, and only then: {command}"
 
 
-def with_holders(found: Iterable[Finding], status: Mapping[str, object]) -> Iterator[Finding]:
+def adjust_holder_remedies(found: Iterable[Finding], status: Mapping[str, object]) -> Iterator[Finding]:
     """Change the remedies that offer ``node retire`` for a node with leases, because that would be refused."""
     remedies = {}
     for key in ("expired", "stranded"):
         for boot in (boot for boot in mappings(status, key) if not boot.get("name_in_use")):
             node = text(boot, "node")
-            retire = f"if it has left for good, {_to_free(boot, '')}; then: enforcer node retire {quote(node)}"
+            retire = f"if it has left for good, {_remedy_to_free(boot, '')}; then: enforcer node retire {quote(node)}"
             remedies[node] = f"start {node} again; or {'free its stranded leases' if key == 'stranded' else retire}"
     for each in found:
         is_holder = each.code in ("peer-silent", "peer-unguarded") and each.subject in remedies

@@ -10,4 +10,6 @@ from enforcer.frontend import command_log
 
 if __name__ == "__main__":
     facts = {"command": "a boot with enforcer=off"}
-    sys.exit(command_log.record(settings.for_repair(), "off", "this boot has enforcer=off, and no gate", facts) or 0)
+    sys.exit(
+        command_log.record(settings.load_for_repair(), "off", "this boot has enforcer=off, and no gate", facts) or 0
+    )

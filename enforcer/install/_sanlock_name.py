@@ -12,7 +12,7 @@ import re
 import sys
 from pathlib import Path
 
-from enforcer.linux.distribution import text_of
+from enforcer.linux.distribution import read_text_or_empty
 from enforcer.linux.hardware import hardware_identity
 
 DROP_IN = "etc/systemd/system/sanlock.service.d/90-enforcer-name.conf"
@@ -40,10 +40,11 @@ def drop_in(unit: str) -> list[str]:
 
 
 def is_named(root: Path) -> bool:
-    """Tell whether an administrator has given sanlock a name."""
+    """Return True if an administrator has given sanlock a name."""
     files = ("etc/sanlock/sanlock.conf", "etc/default/sanlock")
     return any(
-        re.search(r"""^\s*(our_host_name\s*=|sanlock_opts=.*[\s"']-e)""", text_of(root / x), re.M) for x in files
+        re.search(r"""^\s*(our_host_name\s*=|sanlock_opts=.*[\s"']-e)""", read_text_or_empty(root / x), re.M)
+        for x in files
     )
 
 

@@ -18,8 +18,8 @@ from enforcer.daemon.offline.label import unlabel
 from enforcer.frontend import command_log
 from enforcer.install import units
 from enforcer.install.lock_space import LockSpaces
-from enforcer.install.pair.services import Runner, Services
-from enforcer.keeper.watchdog_hold import Sight
+from enforcer.install.pair.services import PairServices, Runner
+from enforcer.keeper.watchdog_hold import UseProbe
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
 from enforcer.linux.switch import start_advice
@@ -27,46 +27,52 @@ from enforcer.node.files import read_promises
 from enforcer.node.named import read_named
 from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings import terms as settings_terms
-from enforcer.settings.sections import CONFIRM, Identity
+from enforcer.settings.sections import CONFIRM, StoreIdentity
 from enforcer.util.errors import EnforcerError
 
 _LOCKS = {"enforcerd": "enforcerd.lock", "enforcer-keeper": "keeper.lock"}  # by unit, in the order of stopping
 
 
-def leases_held() -> EnforcerError:
-    """Make the refusal."""
+def leases_held_error() -> EnforcerError:
+    """Build the error for a node that holds leases."""
     return EnforcerError(
         "this node holds leases, so it cannot leave its cluster",
         hint="if the old store is gone for good, unmount and reboot; otherwise, while enforcerd runs: enforcer drain",
     )
 
 
-def leases_unknown(why: str, hint: str) -> EnforcerError:
-    """Make the refusal."""
+def leases_unknown_error(why: str, hint: str) -> EnforcerError:
+    """Build the error for a node whose leases cannot be checked."""
     return EnforcerError(f"cannot check whether this node holds leases: {why}", hint=hint)
 
 
 def check_free(before: Settings) -> None:
-    """Raises EnforcerError while a guarded disk is in use or a lease may be held, and OSError."""
+    """Raise EnforcerError while a guarded disk is in use or a lease may be held.
+
+    Also raises OSError.
+    """
     run_dir = Path(before.paths.run_dir)
-    sight = Sight(Path(before.paths.bpffs), run_dir)
+    probe = UseProbe(Path(before.paths.bpffs), run_dir)
     try:
         # A name without a token was only asked for. If the old store is away, it stays listed for ever.
         has_names = any(named.token for named in read_named(run_dir))
-        if has_names or read_promises(run_dir) or sight.in_use():
-            raise leases_held()
+        if has_names or read_promises(run_dir) or probe.in_use():
+            raise leases_held_error()
     except ValueError as error:
-        raise leases_unknown(str(error), "reboot") from None
-    tables = sight.tables()
+        raise leases_unknown_error(str(error), "reboot") from None
+    tables = probe.tables()
     if tables is None and membership.has_joined_in_this_boot(before.paths):
-        raise leases_unknown("the gate is detached", start_advice())
+        raise leases_unknown_error("the gate is detached", start_advice())
     if tables is not None and _has_lease_in_mode_audit(tables):
-        raise leases_held()
+        raise leases_held_error()
 
 
 def _has_lease_in_mode_audit(tables: Tables) -> bool:
-    """The watchdog's sight leaves these out, because they promise nothing."""
-    entries = map(tables.guard.get, tables.guard.each_key())
+    """Return True if the guard table has a lease in mode audit.
+
+    ``UseProbe`` ignores these, because they promise nothing.
+    """
+    entries = map(tables.guard.get, tables.guard.iter_keys())
     return any(
         each and each.flags & GuardFlag.AUDIT and (each.state == GuardState.LIVE or each.token) for each in entries
     )
@@ -82,7 +88,7 @@ def move(before: Settings, written: Settings, runner: Runner | None, *, force: b
 
     check_free(before)  # before anything is stopped
     _check_watchdog(written)
-    old = OldStore(settings_terms.in_force(before), written)
+    old = OldStore(settings_terms.apply_terms(before), written)
     with _stopped(runner), _locked(Path(before.paths.run_dir)):
         check_free(before)
         notes = asyncio.run(old.leave(force=force))
@@ -91,8 +97,8 @@ def move(before: Settings, written: Settings, runner: Runner | None, *, force: b
         except OSError:
             asyncio.run(old.stay())
             raise
-        said = f"this node uses {Identity.of(written.store)} instead of {Identity.of(before.store)}"
-        notes += filter(None, [command_log.record(written, "store-confirm", said, {"forced": force})])
+        message = f"this node uses {StoreIdentity.of(written.store)} instead of {StoreIdentity.of(before.store)}"
+        notes += filter(None, [command_log.record(written, "store-confirm", message, {"forced": force})])
         if before.store.kind is StoreKind.SANLOCK:  # its watchdog would reset the node once the old disk is removed
             try:
                 LockSpaces(in_use=lambda: False).leave()
@@ -126,9 +132,9 @@ def _stopped(runner: Runner | None) -> Iterator[None]:
         if runner and running:
             if bound := [name for unit in running for name in units.requiring(unit)]:
                 raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
-            after.callback(Services(runner).run, ("systemctl", "start", *running))
+            after.callback(PairServices(runner).run, ("systemctl", "start", *running))
             for unit in running:
-                Services(runner).run(("systemctl", "stop", unit))
+                PairServices(runner).run(("systemctl", "stop", unit))
         yield
 
 

@@ -51,7 +51,7 @@ _BESIDE_UNITS = {
 _SLEEPS = ("suspend", "hibernate", "hybrid-sleep", "suspend-then-hibernate")
 _DRACUT = "/usr/lib/dracut/modules.d/90enforcer-hold"
 _BOOT_STAGES = ("local-top", "local-block", "init-bottom")  # initramfs-tools ignores a script that a hook writes
-_OF_HOLD = {
+_HOLD_FILES = {
     "hold": "/usr/lib/enforcer/hold",
     "image": "/usr/lib/enforcer/image",
     "64-enforcer-hold.rules": "/usr/lib/udev/rules.d/64-enforcer-hold.rules",
@@ -71,7 +71,10 @@ class File:
 
 
 def shipped(prefix: Path) -> dict[str, File]:
-    """What is the same on every node whose programs run on ``prefix/bin/python3``. Raises OSError."""
+    """Return the files that are the same on every node whose programs run on ``prefix/bin/python3``.
+
+    Raises OSError.
+    """
 
     def filled(source: Path, mode: int = 0o644) -> File:
         return File(source.read_text(encoding="utf-8").replace("@PREFIX@", str(prefix)), mode)
@@ -93,7 +96,7 @@ def shipped(prefix: Path) -> dict[str, File]:
         **{f"/usr/lib/enforcer/early/enforcer/{name}": filled(_PACKAGE / name) for name in _COPIED},
         **{
             path: filled(_SOURCES / "tools/shipped/hold" / name, 0o644 if name.endswith(".rules") else 0o755)
-            for name, path in _OF_HOLD.items()
+            for name, path in _HOLD_FILES.items()
         },
         **{f"/usr/share/initramfs-tools/scripts/{stage}/enforcer-hold": boot_script for stage in _BOOT_STAGES},
         MANIFEST: filled(_SOURCES / "tools/shipped/kubernetes/mount-enforcer.yaml"),
@@ -103,12 +106,18 @@ def shipped(prefix: Path) -> dict[str, File]:
 
 
 def early() -> File:
-    """Starts the daemon before the local filesystems. Raises OSError."""
+    """Return the drop-in that starts the daemon before the local filesystems.
+
+    Raises OSError.
+    """
     return File((_SOURCES / "tools/shipped/systemd/enforcerd-early.conf").read_text(encoding="utf-8"))
 
 
 def on_zfs() -> File:
-    """Starts the daemon after the datasets of ZFS are mounted. Raises OSError."""
+    """Return the drop-in that starts the daemon after the datasets of ZFS are mounted.
+
+    Raises OSError.
+    """
     return File((_SOURCES / "tools/shipped/systemd/enforcerd-on-zfs.conf").read_text(encoding="utf-8"))
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Marks this node's record in the cluster that it leaves.
+"""Marks this node as leaving in its record in the store.
 
 Its LUNs stay listed, so that they still count as shared, and the nodes that stay grant nothing new on them.
 """
@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from shlex import quote
 
-from enforcer.daemon.offline.store_visit import visited
+from enforcer.daemon.offline.store_visit import open_temporarily
 from enforcer.model import request_clock
 from enforcer.model.disks.disk_facts import LEFT, MOVED, STATE
 from enforcer.model.lease import Holder
@@ -21,14 +21,17 @@ from enforcer.node.machine import Machine
 from enforcer.settings import Settings, StoreKind
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get, if_modified_at, put
-from enforcer.stores.etcd.records import Layout, read_holder, read_seen, write_seen
+from enforcer.stores.etcd.records import KeyLayout, read_holder, read_seen, write_seen
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
-_LIMIT_S = 10.0
+_TIMEOUT_S = 10.0
 
 
-async def tell_old_cluster(before: Settings, root: Path = Path("/"), *, leaves: bool = True) -> str:
-    """Set the mark, or remove it. Return a note for the administrator, or "". Keeper and daemon must not run."""
+async def notify_old_cluster(before: Settings, root: Path = Path("/"), *, leaves: bool = True) -> str:
+    """Set or remove the mark, and return a note for the administrator, or "".
+
+    Keeper and daemon must not run.
+    """
     run_dir, change = Path(before.paths.run_dir), before.change
     if change is None or change.remembered is None or before.store.kind is StoreKind.SQLITE:
         return ""
@@ -39,12 +42,12 @@ async def tell_old_cluster(before: Settings, root: Path = Path("/"), *, leaves: 
         if change.obstacle or not (run_dir / "session-id").exists():  # the record may be that of a clone's original
             raise StoreUnavailable("this node has not been there since it booted")
         me = Machine(holder(name, run_dir), Path(before.paths.state_dir), root).holder
-        async with asyncio.timeout(_LIMIT_S):
-            with request_clock.running(_LIMIT_S):
+        async with asyncio.timeout(_TIMEOUT_S):
+            with request_clock.running(_TIMEOUT_S):
                 if before.store.kind is StoreKind.ETCD:
                     await change_in_etcd(before, me.node, lambda _, entries: _marked(entries, leaves))
                 else:
-                    await _by_publishing(before, me, leaves)
+                    await _publish_mark(before, me, leaves)
     except (EnforcerError, OSError) as error:
         return (
             f"The old cluster was not notified: {str(error) or 'its store did not answer'}. Nodes that stay there"
@@ -59,22 +62,22 @@ async def change_in_etcd(
 ) -> None:
     """Change the entries of a node's record. It needs no session, because that may have run out."""
     access = EtcdAccess(before.store, node)
-    etcd, layout = Etcd(access), Layout(before.store.cluster)
+    etcd, layout = Etcd(access), KeyLayout(before.store.cluster)
     try:
-        while found := (await etcd.read([get(layout.seen(node))], budget_s=_LIMIT_S)).ranges[0]:
+        while found := (await etcd.read([get(layout.seen(node))], budget_s=_TIMEOUT_S)).ranges[0]:
             (record,) = found
             entries, policy = read_seen(record)
-            writer = read_holder(layout, layout.seens, record)
+            writer = read_holder(layout, layout.seen_records, record)
             marked = put(record.key, write_seen(writer, changed(writer, entries), policy))
             unchanged = if_modified_at(record.key, record.mod_revision)
-            if (await etcd.write([unchanged], [marked], budget_s=_LIMIT_S)).succeeded:
+            if (await etcd.write([unchanged], [marked], budget_s=_TIMEOUT_S)).succeeded:
                 return
     finally:
         await access.close()
 
 
-async def _by_publishing(before: Settings, me: Holder, leaves: bool) -> None:
-    async with visited(before, me) as store:
+async def _publish_mark(before: Settings, me: Holder, leaves: bool) -> None:
+    async with open_temporarily(before, me) as store:
         if store is None:
             raise StoreUnavailable("this node is not in its lock space")
         for record in await store.nodes():

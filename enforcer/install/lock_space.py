@@ -20,36 +20,39 @@ from pathlib import Path
 from typing import TypeVar
 
 from enforcer import settings
-from enforcer.keeper.watchdog_hold import Sight
+from enforcer.keeper.watchdog_hold import UseProbe
 from enforcer.linux.processes.run import systemctl
 from enforcer.model.disks.volumes import WISHES
 from enforcer.node.files import read_promises
 from enforcer.node.identity import boot_id
 from enforcer.node.named import read_named
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.stores.sanlock import records
-from enforcer.stores.sanlock.area import Area
-from enforcer.stores.sanlock.client import SOCKET, SanlockDaemon, Space, meaning
+from enforcer.stores.sanlock.area import RecordArea
+from enforcer.stores.sanlock.client import SOCKET, LockSpace, SanlockDaemon, describe_result
 from enforcer.util.errors import EnforcerError
 
 T = TypeVar("T")
 _WAIT_S = 60.0  # after the drain, systemd may still end a service and unmount its filesystem
 _POLL_S = 0.5
-_ASK_S = 5.0
-_READ_S = 15.0
-_LEAVE_S = 30.0
+_ASK_TIMEOUT_S = 5.0
+_READ_TIMEOUT_S = 15.0
+_LEAVE_TIMEOUT_S = 30.0
 
 
-class Uses:
+class GuardedUses:
     """The guarded uses of this node, as the kernel and the files below /run show them. It needs no daemon."""
 
-    def __init__(self, paths: settings.Paths) -> None:
+    def __init__(self, paths: settings.PathSettings) -> None:
         self._run_dir = Path(paths.run_dir)
-        self._sight = Sight(Path(paths.bpffs), self._run_dir)
+        self._probe = UseProbe(Path(paths.bpffs), self._run_dir)
 
     def exist(self) -> bool:
-        """Raises EnforcerError, OSError, ValueError."""
-        return self._sight.in_use() or bool(read_named(self._run_dir) or read_promises(self._run_dir))
+        """Return True if a guarded disk is in use, or a named lease or promise exists.
+
+        Raises EnforcerError, OSError, ValueError.
+        """
+        return self._probe.in_use() or bool(read_named(self._run_dir) or read_promises(self._run_dir))
 
 
 class LockSpaces:
@@ -58,27 +61,31 @@ class LockSpaces:
     def __init__(self, in_use: Callable[[], bool], socket: str = SOCKET) -> None:
         self._in_use = in_use
         self._daemon = SanlockDaemon(socket)
-        self._in_time = InTime(_READ_S)
-        self._unread: EnforcerError | None = None
+        self._in_time = TimedCalls(_READ_TIMEOUT_S)
+        self._read_error: EnforcerError | None = None
 
     def leave(self) -> None:
         """Leave them, unless something is held. enforcerd must have stopped, or it would join again."""
         spaces = self._joined()
         self._check_free(spaces)
         for space in spaces:
-            result = asyncio.run(self._daemon.leave(space, budget_s=_LEAVE_S))
+            result = asyncio.run(self._daemon.leave(space, budget_s=_LEAVE_TIMEOUT_S))
             if result not in (0, -errno.ENOENT, -errno.EINPROGRESS):
-                what = f"sanlock does not leave the lock space {space.name}: {meaning(result)}"
-                raise EnforcerError(what, hint=_by_hand(space))
-        if self._unread is not None:
-            raise self._unread
+                what = f"sanlock does not leave the lock space {space.name}: {describe_result(result)}"
+                raise EnforcerError(what, hint=_leave_command(space))
+        if self._read_error is not None:
+            raise self._read_error
 
     def leave_at_shutdown(self, wait_s: float = _WAIT_S) -> None:
         """Wait for the last lease, stop enforcerd, and leave. Do nothing unless the system shuts down."""
         if systemctl("is-system-running") != "stopping" or not (spaces := self._joined()):
             return
         end_s = time.monotonic() + wait_s
-        while self._holds(spaces) and time.monotonic() < end_s and systemctl("is-active", "enforcerd") == "active":
+        while (
+            self._holds_anything(spaces)
+            and time.monotonic() < end_s
+            and systemctl("is-active", "enforcerd") == "active"
+        ):
             time.sleep(_POLL_S)
         self._check_free(spaces)
         # enforcerd starts before sanlock, so its own stop job waits for this unit. This mode lets that job run now.
@@ -87,52 +94,60 @@ class LockSpaces:
             raise EnforcerError("this node stays in sanlock's lock space, because enforcerd has not stopped")
         self.leave()
 
-    def _joined(self) -> list[Space]:
-        """Ask sanlock and the disks, because the settings may have changed since enforcerd joined."""
+    def _joined(self) -> list[LockSpace]:
+        """List our joined lock spaces, from sanlock and the disks.
+
+        The settings may have changed since enforcerd joined.
+        """
         if not self._daemon.may_run():
             return []
-        return [space for space in asyncio.run(self._daemon.spaces(budget_s=_ASK_S)) if self._is_ours(space)]
+        return [space for space in asyncio.run(self._daemon.spaces(budget_s=_ASK_TIMEOUT_S)) if self._is_ours(space)]
 
-    def _holds(self, spaces: list[Space]) -> bool:
+    def _holds_anything(self, spaces: list[LockSpace]) -> bool:
         return self._in_use() or any(map(self._has_lease, spaces))
 
-    def _check_free(self, spaces: list[Space]) -> None:
-        if spaces and self._holds(spaces):
+    def _check_free(self, spaces: list[LockSpace]) -> None:
+        if spaces and self._holds_anything(spaces):
             what = f"this node still holds leases, so it stays in sanlock's lock space {spaces[0].name}"
-            raise EnforcerError(what, hint=f"once the shared disks are unused here, run {_by_hand(spaces[0])}")
+            raise EnforcerError(what, hint=f"once the shared disks are unused here, run {_leave_command(spaces[0])}")
 
-    def _is_ours(self, space: Space) -> bool:
+    def _is_ours(self, space: LockSpace) -> bool:
         """True if the disk has sanlock's lease on our records. Those of lvmlockd or libvirt have none."""
         try:
-            return self._from_disk(space, Area.leader) is not None
+            return self._from_disk(space, RecordArea.leader) is not None
         except EnforcerError as error:  # one silent disk must not keep this node in another lock space
-            self._unread = error
+            self._read_error = error
             return False
 
-    def _has_lease(self, space: Space) -> bool:
+    def _has_lease(self, space: LockSpace) -> bool:
         """True if this boot has a lease other than a wish. Damaged records give no other node a disk either."""
         leases = self._from_disk(space, lambda area: records.load(area.read().body).leases)
         return boot_id() in {lease.holder.boot_id for lease in leases or () if lease.resource.lun != WISHES}
 
-    def _from_disk(self, space: Space, read: Callable[[Area], T]) -> T | None:
-        """None if the disk was read, and has something else. A disk that cannot be read proves nothing."""
+    def _from_disk(self, space: LockSpace, read: Callable[[RecordArea], T]) -> T | None:
+        """Read from a lock space's disk, or return None if it holds something else.
+
+        A disk that cannot be read proves nothing, and raises EnforcerError.
+        """
         try:
-            return self._in_time.ask(space.device, partial(read, Area(space.device, space.name)))
+            return self._in_time.call(space.device, partial(read, RecordArea(space.device, space.name)))
         except (EnforcerError, TimeoutError) as error:
             if not isinstance(error, TimeoutError) and not isinstance(error.__context__, OSError):
                 return None
         what = f"{space.device} cannot be read, so this node stays in sanlock's lock space {space.name}"
-        raise EnforcerError(what, hint=f"if that is ours, and the shared disks are unused here, run {_by_hand(space)}")
+        raise EnforcerError(
+            what, hint=f"if that is ours, and the shared disks are unused here, run {_leave_command(space)}"
+        )
 
 
-def _by_hand(space: Space) -> str:
+def _leave_command(space: LockSpace) -> str:
     device = space.device.replace(":", r"\:")
     return shlex.join(["sanlock", "client", "rem_lockspace", "-s", f"{space.name}:{space.host_id}:{device}:0"])
 
 
 def _main() -> int:
     try:
-        LockSpaces(Uses(settings.for_repair().paths).exist).leave_at_shutdown()
+        LockSpaces(GuardedUses(settings.load_for_repair().paths).exist).leave_at_shutdown()
     except (EnforcerError, OSError, ValueError) as error:
         print(error, file=sys.stderr)
         return 1

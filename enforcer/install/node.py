@@ -21,19 +21,22 @@ LATER_PYTHONS = 12  # minor versions
 NEEDED_AT_START = ("/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer")
 
 
-class Root:
-    """``done`` lists what was done, as a word and a path or command. All methods raise OSError."""
+class InstallRoot:
+    """The root directory of an installation.
+
+    ``done`` lists what was done, as a word and a path or command. All methods raise OSError.
+    """
 
     def __init__(self, top: Path) -> None:
         self._top, self.live = top, top == Path("/")
         self.done: list[tuple[str, str]] = []
 
     def at(self, path: str) -> Path:
-        """Where a path of the node is now."""
+        """Return where a path of the node lies below this root."""
         return self._top / path.lstrip("/")
 
     def put(self, files: Mapping[str, File]) -> None:
-        """Each file is replaced in one step."""
+        """Write the files, each in one atomic step."""
         for path, file in files.items():
             target, data = self.at(path), file.text.encode("utf-8", "surrogateescape")
             same = target.is_file() and target.read_bytes() == data and target.stat().st_mode & 0o777 == file.mode
@@ -52,8 +55,11 @@ class Root:
             atomic_file.symlink(target, directory / name)
             self.done.append(("linked", f"/usr/sbin/{name}"))
 
-    def outlive_python(self, environment: str) -> None:
-        """A virtual environment looks for its packages under the version of Python. Let later versions find them."""
+    def link_later_pythons(self, environment: str) -> None:
+        """Let later versions of Python find the packages of a virtual environment.
+
+        It searches for them under the version of Python.
+        """
         library, minor = self.at(environment) / "lib", sys.version_info.minor
         for later in range(minor + 1, minor + 1 + LATER_PYTHONS):
             if not os.path.lexists(link := library / f"python3.{later}"):
@@ -61,7 +67,10 @@ class Root:
         self.done.append(("linked", f"{environment}/lib/python3.*"))
 
     def configure(self, prefix: Path) -> None:
-        """What differs from node to node. Raises EnforcerError too."""
+        """Write the files that differ from node to node.
+
+        Raises EnforcerError too.
+        """
         self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
         self.put({layout.SETTINGS: layout.first_settings()})
         apart = [path for path in (str(prefix), *NEEDED_AT_START) if self.live and on_own_filesystem(path)]
@@ -79,7 +88,7 @@ class Root:
             self._run("systemd-sysusers", "mount-enforcer.conf")
             self._run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
         if self.live and Path("/run/systemd/system").is_dir():
-            if udev.runs(self._top) and not (self._top / udev.RUN).exists():
+            if udev.is_running(self._top) and not (self._top / udev.RUN).exists():
                 udev.release(self._top)  # this boot began without the hold, and a list from earlier must not begin it
             self._run("systemctl", "daemon-reload")
 
@@ -94,7 +103,10 @@ class Root:
 
 
 def on_own_filesystem(path: str) -> bool:
-    """By the table of mounts: a bind mount has the device number of the root."""
+    """Return True if a path is not on the root filesystem.
+
+    It goes by the table of mounts, because a bind mount has the device number of the root.
+    """
     return bool(filesystems_above(path))
 
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.offline.store_visit import visited
-from enforcer.install.leaving import tell_old_cluster
-from enforcer.install.removal import enforced
+from enforcer.daemon.offline.store_visit import open_temporarily
+from enforcer.install.leaving import notify_old_cluster
+from enforcer.install.removal import enforced_luns
 from enforcer.model import moves, request_clock
 from enforcer.model.disks import disk_facts
-from enforcer.model.findings import some
+from enforcer.model.findings import format_names
 from enforcer.model.lease import TAKEN_OVER, Holder, Lease, NodeRecord
 from enforcer.model.reservations.roster import Boot, boot_of
 from enforcer.node.identity import boot_id, holder, node_name
@@ -26,19 +26,19 @@ from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings.sections import CONFIRM
 from enforcer.storage import mounts
 from enforcer.storage.identity.all_devices import all_devices
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.stores.claims import fence_command
 from enforcer.stores.etcd.store import EtcdStore
-from enforcer.stores.interface import look
+from enforcer.stores.interface import read_snapshot
 from enforcer.stores.sanlock import records
-from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.area import RecordArea
 from enforcer.util.errors import EnforcerError
 
-_LIMIT_S = 10.0
+_TIMEOUT_S = 10.0
 _FORCE = f"or, if no moved node can use these disks, write the new [store], and run {CONFIRM} --force"
 
 
-class _Found(NamedTuple):
+class _OldStoreUses(NamedTuple):
     held: Sequence[str] = ()  # clauses
     silent: Sequence[Holder] = ()  # among their holders
     may_grant: bool = False  # a node that stays shares a LUN with this one
@@ -47,7 +47,7 @@ class _Found(NamedTuple):
     answered: bool = True
 
 
-class _Stored(NamedTuple):
+class _OldStoreContents(NamedTuple):
     leases: Sequence[Lease] = ()
     nodes: Sequence[NodeRecord] = ()
     fenced: Container[Boot] = ()
@@ -55,7 +55,10 @@ class _Stored(NamedTuple):
 
 
 class OldStore:
-    """``before``: the settings in force. A store that does not answer refuses nothing: it may be gone for good."""
+    """The store that this node is about to leave.
+
+    ``before`` are the settings in force. A store that does not answer refuses nothing: it may be gone for good.
+    """
 
     def __init__(self, before: Settings, written: Settings, root: Path = Path("/")) -> None:
         self._before, self._root = before, root
@@ -64,73 +67,80 @@ class OldStore:
         old, new = before.store, written.store
         disks = [
             {x.resources for x in devices if x.dev in found and not x.unidentified}
-            for found in ({*mounts.node(root, os.fsencode(store.device))} for store in (old, new))
+            for found in ({*mounts.device_at(root, os.fsencode(store.device))} for store in (old, new))
         ]
-        is_new_path = membership.is_same(old, replace(new, device=old.device)) and any(disks[0] & disks[1])
+        is_new_path = membership.is_same_store(old, replace(new, device=old.device)) and any(disks[0] & disks[1])
         was_shared = before.change is not None and before.change.remembered and old.kind is not StoreKind.SQLITE
-        self._is_left = bool(was_shared) and not is_new_path
+        self._is_leaving = bool(was_shared) and not is_new_path
 
     async def check(self) -> None:
-        """Raises EnforcerError. The daemon may run, so an external program is not started a second time."""
-        if self._is_left and self._before.store.kind is not StoreKind.EXTERNAL:
-            _refuse(await self._look())
+        """Raise EnforcerError if another node holds a LUN of this one.
+
+        The daemon may run, so an external program is not started a second time.
+        """
+        if self._is_leaving and self._before.store.kind is not StoreKind.EXTERNAL:
+            _refuse_if_held(await self._check_uses())
 
     async def leave(self, *, force: bool) -> list[str]:
         """Mark this node as moved, and return notes. Keeper and daemon must not run. Raises EnforcerError."""
-        if not self._is_left:
+        if not self._is_leaving:
             return []
         try:
-            untold = await tell_old_cluster(self._before, self._root)
-            found = await self._look()
-            if found.may_grant and not (found.held or untold or force):
-                await asyncio.sleep(moves.CURRENT_S * 4 / 3)  # so long, a grant may miss the mark
-                found = await self._look()
+            notify_error = await notify_old_cluster(self._before, self._root)
+            found = await self._check_uses()
+            if found.may_grant and not (found.held or notify_error or force):
+                await asyncio.sleep(moves.VIEW_VALID_S * 4 / 3)  # so long, a grant may miss the mark
+                found = await self._check_uses()
             if not force:
-                _refuse(found)
-                if not (found.answered or untold):  # it has just taken the mark, so it is not gone
+                _refuse_if_held(found)
+                if not (found.answered or notify_error):  # it has just taken the mark, so it is not gone
                     raise EnforcerError("the old store did not say who holds these disks", hint=f"try again; {_FORCE}")
         except BaseException:
             await self.stay()
             raise
-        notes = [untold] if untold else []
+        notes = [notify_error] if notify_error else []
         if not found.answered:
             notes.append("The old store did not say whether another node holds this node's disks.")
         if unknown := [*found.held, *found.systems]:
-            notes.append(f"The new store does not know that {some(unknown)}. Keep all moved nodes from those disks.")
+            notes.append(
+                f"The new store does not know that {format_names(unknown)}. Keep all moved nodes from those disks."
+            )
         return notes
 
     async def stay(self) -> None:
         """Remove the mark."""
-        if self._is_left:
-            await tell_old_cluster(self._before, self._root, leaves=False)
+        if self._is_leaving:
+            await notify_old_cluster(self._before, self._root, leaves=False)
 
-    async def _look(self) -> _Found:
+    async def _check_uses(self) -> _OldStoreUses:
         paths, name = self._before.paths, node_name(self._before.node.name)
         with contextlib.suppress(EnforcerError, OSError):
             has_session = Path(paths.run_dir, "session-id").exists()  # none may be made here
             me = holder(name, Path(paths.run_dir)) if has_session else Holder(name, boot_id(), "")
             me = Machine(me, Path(paths.state_dir), self._root).holder
-            async with asyncio.timeout(_LIMIT_S):
-                with request_clock.running(_LIMIT_S):
+            async with asyncio.timeout(_TIMEOUT_S):
+                with request_clock.running(_TIMEOUT_S):
                     return self._judge(me, await self._read(me))
-        return _Found(answered=False)
+        return _OldStoreUses(answered=False)
 
-    async def _read(self, me: Holder) -> _Stored:
+    async def _read(self, me: Holder) -> _OldStoreContents:
         old = self._before.store
         if old.kind is StoreKind.EXTERNAL and (membership.obstacle(self._before) or not me.session):
-            return _Stored()  # its program would take the greeting for this node's return
-        async with visited(replace(self._before, change=None), me) as store:
+            return _OldStoreContents()  # its program would take the greeting for this node's return
+        async with open_temporarily(replace(self._before, change=None), me) as store:
             if store is not None:
-                now = await look(store)
+                now = await read_snapshot(store)
                 leases = [x.lease for x in await now.leases() if x.liveness not in TAKEN_OVER]
                 nodes = await now.nodes()
                 boots = [boot_of(x.holder) for x in leases] + [boot_of(x.holder) for x in nodes]
-                proven = await store.counts.proven(me, boots) if isinstance(store, EtcdStore) else None
-                return _Stored(leases, nodes, await store.fences(), proven)
-        stored = InTime(_LIMIT_S).ask(old.device, lambda: records.load(Area(old.device, old.cluster).read().body))
-        return _Stored(stored.leases, (), stored.fenced)
+                proven = await store.counts.with_proof(me, boots) if isinstance(store, EtcdStore) else None
+                return _OldStoreContents(leases, nodes, await store.fences(), proven)
+        stored = TimedCalls(_TIMEOUT_S).call(
+            old.device, lambda: records.load(RecordArea(old.device, old.cluster).read().body)
+        )
+        return _OldStoreContents(stored.leases, (), stored.fenced)
 
-    def _judge(self, me: Holder, stored: _Stored) -> _Found:
+    def _judge(self, me: Holder, stored: _OldStoreContents) -> _OldStoreUses:
         me = stored.proven or me
 
         def is_me(other: Holder) -> bool:
@@ -138,11 +148,11 @@ class OldStore:
 
         luns = self._luns.union(*(disk_facts.read(x.luns).luns for x in stored.nodes if is_me(x.holder)))
         staying = [x for x in stored.nodes if not is_me(x.holder) and disk_facts.LEFT not in x.luns]
-        told = [(x.holder, use) for x in staying for use in disk_facts.uses_in(x.luns) if use.resource.lun in luns]
-        systems = sorted(f"the system of {user.node} lives on {use.resource}" for user, use in told if use.system)
-        uses = [(user, use.resource) for user, use in told if not use.system]
+        published = [(x.holder, use) for x in staying for use in disk_facts.uses_in(x.luns) if use.resource.lun in luns]
+        systems = sorted(f"the system of {user.node} lives on {use.resource}" for user, use in published if use.system)
+        uses = [(user, use.resource) for user, use in published if not use.system]
         with contextlib.suppress(EnforcerError, OSError):  # all nodes use a disk such as SBD's
-            guarded = {*enforced(self._before, self._root)} if uses else set()
+            guarded = {*enforced_luns(self._before, self._root)} if uses else set()
             uses = [(user, resource) for user, resource in uses if resource.lun in guarded]
         held = {
             f"{user.node} holds {resource}": user
@@ -153,14 +163,14 @@ class OldStore:
         silent = [user for user in held.values() if stored.nodes and boot_of(user) not in live]
         may_grant = any(x.live and not luns.isdisjoint(x.luns) for x in staying)
         unreadable = [x.holder.node for x in staying if x.luns_unknown and x.holder.node != me.node]
-        return _Found(sorted(held), silent, may_grant, systems, unreadable)
+        return _OldStoreUses(sorted(held), silent, may_grant, systems, unreadable)
 
 
-def _refuse(found: _Found) -> None:
+def _refuse_if_held(found: _OldStoreUses) -> None:
     if found.held:
-        said = f"{some(found.held)} in the old store, and the new one would grant that a second time"
+        message = f"{format_names(found.held)} in the old store, and the new one would grant that a second time"
         commands = "; ".join(dict.fromkeys(map(fence_command, found.silent)))
-        raise EnforcerError(said, hint=commands or f"drain all nodes first (docs/runbook.md); {_FORCE}")
+        raise EnforcerError(message, hint=commands or f"drain all nodes first (docs/runbook.md); {_FORCE}")
     for node in found.unreadable:
         hint = f"restart enforcerd on {node}; if that node is off: enforcer node retire {quote(node)}; {_FORCE}"
         raise EnforcerError(f"the record of {node} in the old store cannot be read, so it may use any disk", hint=hint)

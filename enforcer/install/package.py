@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the scripts of the Debian and RPM packages do.
+"""The actions of the scripts of the Debian and RPM packages.
 
 ``python3 -m enforcer.install.package configure|reboot-notice|remove``
 """
@@ -20,10 +20,10 @@ from enforcer.boot.generator import ungated
 from enforcer.boot.hold import rebuilding, switch
 from enforcer.daemon.offline import detaching
 from enforcer.daemon.offline.label import unlabel
-from enforcer.daemon.offline.leftovers import Leftovers
+from enforcer.daemon.offline.leftovers import StorageLeftovers
 from enforcer.install import _sanlock_name, layout, left_reservations, safe_boot, seal
-from enforcer.install.lock_space import LockSpaces, Uses
-from enforcer.install.node import Root
+from enforcer.install.lock_space import GuardedUses, LockSpaces
+from enforcer.install.node import InstallRoot
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
 from enforcer.kernel import pins, prerequisites, upgrade
 from enforcer.linux.switch import OFF, start_advice
@@ -39,57 +39,69 @@ from enforcer.util.escape import for_terminal
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
-_OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
+_MAKE_INSTALL_HOME = Path("/opt/mount-enforcer")
 
 
-def _say(text: str) -> None:
+def _report(text: str) -> None:
     print(f"mount-enforcer: {text}", file=sys.stderr)
 
 
 def configure() -> None:
-    """After the files are unpacked. Raises EnforcerError, OSError."""
-    root = Root(Path("/"))
+    """Configure the node and restart its daemons, after the files are unpacked.
+
+    Raises EnforcerError, OSError.
+    """
+    root = InstallRoot(Path("/"))
     root.configure(Path("/usr"))
     for word, what in root.done:
         if word == "note":
-            _say(what)
+            _report(what)
     for page in (path for path in layout.shipped(Path("/usr")) if path.startswith("/usr/share/man/")):
         if Path(f"{page}.gz").exists():
             Path(page).unlink(missing_ok=True)  # "make install" has left it, and man(1) would show it
     if ("wrote", layout.SETTINGS) in root.done:
-        _say("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
+        _report("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
     restarted = restart_all() if has_systemd() else True
     if not restarted:
         _remember_boot()
-    _secure_boot(root.at("/"))
-    if _OF_MAKE_INSTALL.is_dir():
+    _protect_next_boot(root.at("/"))
+    if _MAKE_INSTALL_HOME.is_dir():
         when = "now" if restarted else "once all services are restarted"
-        _say(f"you can remove {_OF_MAKE_INSTALL} {when}, unless a program of yours uses it")
+        _report(f"you can remove {_MAKE_INSTALL_HOME} {when}, unless a program of yours uses it")
 
 
-def _secure_boot(root: Path) -> None:
-    """A restart has ended only when the daemon answers. A failure only warns, or dpkg would fail at each later run."""
-    chosen = settings.for_repair()
+def _protect_next_boot(root: Path) -> None:
+    """Bring the hold into each initramfs.
+
+    A restart has ended only when the daemon answers. A failure only warns, or dpkg would fail at each later run.
+    """
+    chosen = settings.load_for_repair()
     socket = Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name)
-    rebuilder = rebuilding.Rebuilder(root, rebuilding.run_tool, _say)
+    rebuilder = rebuilding.ImageRebuilder(root, rebuilding.run_tool, _report)
     for warning in safe_boot.secure(socket, rebuilder, chosen.findings.accept, asked=False).warnings:
-        _say(f"warning: {for_terminal(warning, 2048)}")
+        _report(f"warning: {for_terminal(warning, 2048)}")
 
 
 def reboot_notice() -> None:
-    """Say if this node needs another kernel or a boot option. It changes nothing, and never fails an installation."""
+    """Report if this node needs another kernel or a boot option.
+
+    It changes nothing, and never fails an installation.
+    """
     with contextlib.suppress(EnforcerError, OSError):
         for item in prerequisites.needing_reboot():
-            _say(f"this node needs a reboot before it can enforce: {item.sentence}")
-            _say(for_terminal(item.remedy, 2048))
+            _report(f"this node needs a reboot before it can enforce: {item.sentence}")
+            _report(for_terminal(item.remedy, 2048))
 
 
 def _remember_boot() -> None:
-    """An older daemon runs on and writes no boot down. Without this, a crash would leave its leases stranded."""
+    """Record this boot for an older daemon that runs on and does not do so.
+
+    Without this, a crash would leave its leases stranded.
+    """
     with contextlib.suppress(EnforcerError, OSError):
-        chosen = boot_terms.settle(terms.as_wanted(settings.load(fencing=False)), lambda running: running)
+        chosen = boot_terms.settle_terms(terms.without_terms(settings.load(fencing=False)), lambda running: running)
         me = holder(node_name(chosen.node.name), Path(chosen.paths.run_dir))
-        Machine(me, Path(chosen.paths.state_dir)).remember()
+        Machine(me, Path(chosen.paths.state_dir)).record_boot()
 
 
 def restart_all() -> bool:
@@ -101,12 +113,12 @@ def restart_all() -> bool:
         paths = chosen.paths
         parse.load(paths.policy_dirs)
     except EnforcerError as error:
-        _say(f"no service was restarted, because of a mistake in a file:\n{error}")
-        _say(f"fix it, and then run: {RESTART}")
+        _report(f"no service was restarted, because of a mistake in a file:\n{error}")
+        _report(f"fix it, and then run: {RESTART}")
         return False
     if has_newer_tables(Path(paths.bpffs)):
-        _say("no service was restarted, because this version cannot take over the kernel's tables of another one")
-        _say(f"run: {detach_command(Path(paths.run_dir))} && {RESTART} && systemctl start enforcerd")
+        _report("no service was restarted, because this version cannot take over the kernel's tables of another one")
+        _report(f"run: {detach_command(Path(paths.run_dir))} && {RESTART} && systemctl start enforcerd")
         return False
     # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
     restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)]
@@ -126,37 +138,40 @@ def detach_command(run_dir: Path) -> str:
 def has_newer_tables(bpffs: Path) -> bool:
     """True if the gate in the kernel is of a version whose tables this one cannot take over."""
     with contextlib.suppress(EnforcerError, OSError), pins.opened(bpffs / "maps") as maps:
-        return bool(maps) and not upgrade.is_understood(maps)
+        return bool(maps) and not upgrade.is_supported_layout(maps)
     return False
 
 
 def _restart(unit: str) -> bool:
     if spreads_to := requiring(unit):
-        _say(f"{unit} was not restarted, because systemd would restart {', '.join(spreads_to)} with it")
-        _say(f"{NOT_REQUIRES}; then restart it")
+        _report(f"{unit} was not restarted, because systemd would restart {', '.join(spreads_to)} with it")
+        _report(f"{NOT_REQUIRES}; then restart it")
         return False
     if subprocess.call([shutil.which("deb-systemd-invoke") or "systemctl", "try-restart", unit]):  # for policy-rc.d
-        _say(f"{unit} did not start; journalctl -u {unit} says why")
+        _report(f"{unit} did not start; journalctl -u {unit} says why")
         return False
     return True
 
 
 def _end_enforcement() -> None:
-    """Without the keeper, a node that holds leases would cut itself off from its disks, or reset itself."""
-    chosen = settings.for_repair()  # a mistake in the settings must not keep the package for ever
-    uses = Uses(chosen.paths)
+    """Stop the daemons and unload the gate, unless the node holds leases.
+
+    Without the keeper, such a node would cut itself off from its disks, or reset itself.
+    """
+    chosen = settings.load_for_repair()  # a mistake in the settings must not keep the package for ever
+    uses = GuardedUses(chosen.paths)
     if spreads_to := [name for unit in DAEMONS for name in requiring(unit)]:
         hint = "take out their dependency on it, and run systemctl daemon-reload"
         raise EnforcerError(f"systemd would stop {', '.join(spreads_to)} together with mount-enforcer", hint=hint)
     _refuse_leases(uses)
-    leftovers = Leftovers(chosen)
-    left_reservations.check(leftovers, Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name), _say)
+    leftovers = StorageLeftovers(chosen)
+    left_reservations.check(leftovers, Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name), _report)
     _refuse_leases(uses)
     was_running = not subprocess.call(["systemctl", "-q", "is-active", DAEMONS[0]])
     subprocess.call(["systemctl", "stop", DAEMONS[0]])
     try:
         _refuse_leases(uses)  # a use, or a takeover, may begin until enforcerd has ended
-        left = left_reservations.give_up(leftovers, _say)
+        left = left_reservations.give_up(leftovers, _report)
     except EnforcerError:
         if was_running:  # without it, the gate would refuse every guarded disk
             subprocess.call(["systemctl", "start", DAEMONS[0]])
@@ -166,94 +181,97 @@ def _end_enforcement() -> None:
     try:
         LockSpaces(uses.exist).leave()
     except EnforcerError as error:  # a silent sanlock must not keep the package for ever
-        _say(f"{error}\n  hint: {error.hint}")
+        _report(f"{error}\n  hint: {error.hint}")
     if detaching.unload(chosen, "package removal"):
-        detaching.record(chosen, "package removal")
-    no_gate.forget(Path(chosen.paths.run_dir))
+        detaching.record_detach(chosen, "package removal")
+    no_gate.clear_flags(Path(chosen.paths.run_dir))
     Path("/", OFF).unlink(missing_ok=True)
-    for sentence in leftovers.give_back_devices(left):
-        _say(for_terminal(sentence, 2048))
+    for message in leftovers.restore_devices(left):
+        _report(for_terminal(message, 2048))
 
 
 def _announce(chosen: settings.Settings) -> None:
     from enforcer.install.removal import announce  # it loads every store
 
-    for sentence in announce(chosen):
-        _say(for_terminal(sentence, 4096))
+    for message in announce(chosen):
+        _report(for_terminal(message, 4096))
 
 
 def _leave_kubernetes(chosen: settings.Settings) -> None:
     from enforcer.install.removal import forget_renewals
 
     # In this order: if the settings have a mistake, only the mark tells that this node may have a label.
-    for sentence in filter(None, (unlabel(chosen), forget_renewals(chosen))):
-        _say(for_terminal(sentence, 4096))
+    for message in filter(None, (unlabel(chosen), forget_renewals(chosen))):
+        _report(for_terminal(message, 4096))
 
 
-def _refuse_leases(uses: Uses) -> None:
+def _refuse_leases(uses: GuardedUses) -> None:
     if uses.exist():
         hint = f"{start_advice()} && enforcer drain; or boot with enforcer=off"
         raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
 
 
 def remove() -> None:
-    """Before the files go. Raises EnforcerError while the node has leases or a reservation, and OSError."""
+    """Undo the installation before the files are deleted.
+
+    Raises EnforcerError while the node has leases or a reservation, and OSError.
+    """
     if has_systemd():
         _end_enforcement()
     if had_hold := switch.turn_off(Path("/")):
-        _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
-    for sentence in seal.clear_all(Path("/")):
-        _say(for_terminal(sentence, 4096))
-    _leave_kubernetes(settings.for_repair())
+        _report("the hold is off: from the next boot on, udev starts every stack that this node sees")
+    for message in seal.clear_all(Path("/")):
+        _report(for_terminal(message, 4096))
+    _leave_kubernetes(settings.load_for_repair())
     with contextlib.suppress(FileNotFoundError):
         subprocess.call(
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
     _sanlock_name.remove()
-    unwatched_disk.set_to("")
+    unwatched_disk.update_rule("")
     with contextlib.suppress(OSError):
         Path(layout.ON_ZFS).unlink(missing_ok=True)
         Path(layout.EARLY).unlink(missing_ok=True)
         Path(layout.EARLY).parent.rmdir()
     with contextlib.suppress(OSError):
-        for sentence in (*ungated.dangers(), *left_in_fstab(tables.read())):
-            _say(sentence)
+        for message in (*ungated.dangers(), *left_in_fstab(tables.read())):
+            _report(message)
     Path("/", note.FILE).unlink(missing_ok=True)  # the daemon writes it when it stops
     with contextlib.suppress(OSError):
         for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):
             link.unlink()
-            _say(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
+            _report(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
     # Last, because it takes longest. A removal that was interrupted has switched the hold off already.
-    remove_hold(rebuilding.Rebuilder(Path("/"), rebuilding.run_tool, _say), was_on=had_hold)
+    remove_hold(rebuilding.ImageRebuilder(Path("/"), rebuilding.run_tool, _report), was_on=had_hold)
 
 
-def remove_hold(rebuilder: rebuilding.Rebuilder, *, was_on: bool) -> None:
+def remove_hold(rebuilder: rebuilding.ImageRebuilder, *, was_on: bool) -> None:
     """Take the hold out of each image that is known to have it. No failure may stop the removal."""
-    said = rebuilder.rebuild(with_hold=False, asked=False).failures
+    messages = rebuilder.rebuild(with_hold=False, asked=False).failures
     with contextlib.suppress(OSError):  # the rebuild has met it too
-        said += rebuilding.left_with_hold(rebuilder.root, was_on=was_on)
-    for sentence in said:
-        _say(for_terminal(sentence, 2048))
+        messages += rebuilding.left_with_hold(rebuilder.root, was_on=was_on)
+    for message in messages:
+        _report(for_terminal(message, 2048))
 
 
-def left_in_fstab(lines: Sequence[tables.Line]) -> Iterator[str]:
-    """Say what becomes of the lines that name the gate, once it is removed."""
+def left_in_fstab(lines: Sequence[tables.BootLine]) -> Iterator[str]:
+    """Describe what becomes of the lines that name the gate, once it is removed."""
     for line in lines:
         place = f"{tables.FSTAB}:{line.number}"
         if any(option.startswith("x-systemd.requires=enforcer") for option in line.options):
             yield f"{place} requires a unit of this package, so it will not be mounted at the next boot"
-        elif line.ours:
+        elif line.asks_for_gate:
             local = "" if "_netdev" in line.options else ", and before the network unless you add _netdev"
             yield f"{place} has {tables.OPTION}; from now on it is mounted without steps and without a lease{local}"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code."""
+    """Run one action, and return the exit code."""
     os.umask(0o022)
     try:
         {"configure": configure, "reboot-notice": reboot_notice, "remove": remove}[arguments[0]]()
     except (EnforcerError, OSError, ValueError) as error:
-        _say(f"{error}\n  hint: {error.hint}" if isinstance(error, EnforcerError) else str(error))
+        _report(f"{error}\n  hint: {error.hint}" if isinstance(error, EnforcerError) else str(error))
         return 1
     return 0
 

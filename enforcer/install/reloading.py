@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``ExecReload`` of the units: have daemon or keeper read its files again, and fail if it has not taken them.
+"""``ExecReload`` of the units: reloads daemon or keeper, and fails if it rejects its files.
 
 The output goes to the journal, so it quotes no private file.
 """
@@ -21,13 +21,16 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
 
-_ANSWER_S = 50.0  # systemd waits 60 s
+_ANSWER_TIMEOUT_S = 50.0  # systemd waits 60 s
 _SILENT_S = 5.0  # for a keeper that has written no state: it is about to, or is of an older version
 _POLL_S = 0.05
 
 
 def _run_dir(config: str | None, pid: int) -> Path:
-    """Raises SettingsErrors. The program gets its signal then, so that it logs the mistake as after any SIGHUP."""
+    """Read the run directory from the settings.
+
+    Raises SettingsErrors. The program gets its signal then, so that it logs the error as after any SIGHUP.
+    """
     try:
         return Path(settings.load(config, fencing=False).paths.run_dir)
     except EnforcerError:
@@ -37,10 +40,12 @@ def _run_dir(config: str | None, pid: int) -> Path:
 
 def _daemon(run_dir: Path, pid: int) -> None:
     try:
-        Client(str(run_dir / "control.sock")).ask("policy-reload", timeout=_ANSWER_S)
+        Client(str(run_dir / "control.sock")).ask("policy-reload", timeout=_ANSWER_TIMEOUT_S)
     except ClientError as error:
         if isinstance(error.__cause__, TimeoutError):
-            raise EnforcerError(f"enforcerd has not answered within {_ANSWER_S:g} s, and may still reload") from None
+            raise EnforcerError(
+                f"enforcerd has not answered within {_ANSWER_TIMEOUT_S:g} s, and may still reload"
+            ) from None
         if error.code != Exit.NOT_RUNNING:  # its sentence may quote a private file
             raise EnforcerError(
                 "enforcerd has not accepted the files; to see why, run enforcer policy reload"
@@ -57,15 +62,15 @@ def _keeper(run_dir: Path, pid: int) -> None:
         if state.pid != pid and waited_s > _SILENT_S:
             print("the settings have no mistake, and the keeper received SIGHUP, but does not confirm reloads")
             return
-        if waited_s > _ANSWER_S:
-            raise EnforcerError(f"enforcer-keeper has not confirmed the reload within {_ANSWER_S:g} s")
+        if waited_s > _ANSWER_TIMEOUT_S:
+            raise EnforcerError(f"enforcer-keeper has not confirmed the reload within {_ANSWER_TIMEOUT_S:g} s")
         time.sleep(_POLL_S)
     if state.reload_error:
         raise EnforcerError(f"enforcer-keeper has not accepted the settings: {state.reload_error}")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code."""
+    """Reload one program, and return the exit code."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--config")
     parser.add_argument("program", choices=("daemon", "keeper"))
@@ -75,8 +80,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         reload(_run_dir(options.config, options.pid), options.pid)
     except (EnforcerError, OSError) as error:
-        said = error.for_journal() if isinstance(error, EnforcerError) else str(error)
-        for line in said.splitlines():
+        message = error.for_journal() if isinstance(error, EnforcerError) else str(error)
+        for line in message.splitlines():
             print(f"the reload has failed: {for_terminal(line, 2048)}", file=sys.stderr)
         return Exit.FAILURE
     return Exit.OK

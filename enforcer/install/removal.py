@@ -17,34 +17,37 @@ from enforcer.daemon.offline import detached
 from enforcer.install.leaving import change_in_etcd
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
-from enforcer.model.findings import some
+from enforcer.model.findings import format_names
 from enforcer.model.lease import Holder
 from enforcer.node.identity import boot_id, node_name
 from enforcer.node.machine import Machine
 from enforcer.node.single_instance import is_locked
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings import terms as settings_terms
 from enforcer.storage.identity.all_devices import all_devices
 from enforcer.stores.kubernetes import mark
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
-_LIMIT_S = 10.0
-_MOST_DISKS = 50
+_TIMEOUT_S = 10.0
+_MAX_DISKS = 50
 
 
 def announce(chosen: Settings, root: Path = Path("/")) -> Iterator[str]:
-    """Yield sentences for the administrator. The daemon must not run, and the keeper should."""
+    """Publish the removal, and yield messages for the administrator.
+
+    The daemon must not run, and the keeper should.
+    """
     if not chosen.file:  # the defaults stand in for a file with a mistake
-        chosen = membership.in_force(chosen)
-    if disks := exposed(chosen, root):
+        chosen = membership.apply_membership(chosen)
+    if disks := describe_exposed(chosen, root):
         yield f"from now on this node can write unasked to {disks}"
     if chosen.store.kind is StoreKind.SQLITE:
         return
     name = node_name(chosen.node.name)
     try:
-        asyncio.run(_tell(chosen, name, root))
+        asyncio.run(_publish_removal(chosen, name, root))
     except Exception as error:  # no fault of a store may keep the package for ever
         yield f"the other nodes were not notified ({str(error) or 'no answer'}), so they only call this node silent"
     yield f"take the shared disks from this node, and then run on another one: enforcer node retire {quote(name)}"
@@ -77,15 +80,15 @@ def forget_renewals(chosen: Settings) -> str:
     )
 
 
-def exposed(chosen: Settings, root: Path) -> str:
+def describe_exposed(chosen: Settings, root: Path) -> str:
     """Name the disks that the policy enforces, or return ""."""
     try:
-        return some(disks, _MOST_DISKS) if (disks := enforced(chosen, root)) else ""
+        return format_names(disks, _MAX_DISKS) if (disks := enforced_luns(chosen, root)) else ""
     except (EnforcerError, OSError):
         return "each disk that it sees"
 
 
-def enforced(chosen: Settings, root: Path) -> list[str]:
+def enforced_luns(chosen: Settings, root: Path) -> list[str]:
     policy = parse.load(chosen.paths.policy_dirs)
     seen: set[str] = set()
     with contextlib.suppress(OSError, ValueError, TypeError):
@@ -93,29 +96,32 @@ def enforced(chosen: Settings, root: Path) -> list[str]:
     found: set[str] = set()
     for device in all_devices(root, chosen):
         luns = {resource.lun for resource in device.resources}
-        guarding = guards(policy, device, Facts(frozenset({"another node"} if luns & seen else ())))
+        guarding = decide_guard(policy, device, PolicyFacts(frozenset({"another node"} if luns & seen else ())))
         found |= luns if guarding.guarded and not guarding.audit else set()
     return sorted(found)
 
 
-async def _tell(chosen: Settings, name: str, root: Path) -> None:
+async def _publish_removal(chosen: Settings, name: str, root: Path) -> None:
     if chosen.store.kind is StoreKind.ETCD:
         me = Machine(Holder(name, boot_id(), ""), Path(chosen.paths.state_dir), root).holder
-        async with asyncio.timeout(_LIMIT_S):
-            await change_in_etcd(chosen, name, partial(_removed, me))
+        async with asyncio.timeout(_TIMEOUT_S):
+            await change_in_etcd(chosen, name, partial(_mark_removed, me))
     elif Path(chosen.paths.run_dir, "session-id").exists():
-        await detached.tell(chosen, root, removed=True)
+        await detached.publish_gate_off(chosen, root, removed=True)
     else:
         raise StoreUnavailable("this node has not joined since it booted")
 
 
-def _removed(me: Holder, writer: Holder, entries: Collection[str]) -> frozenset[str]:
-    """Raises StoreUnavailable unless the record is this machine's: it may be that of a clone's original."""
+def _mark_removed(me: Holder, writer: Holder, entries: Collection[str]) -> frozenset[str]:
+    """Return the entries of a record, with its state marked as removed.
+
+    Raises StoreUnavailable unless the record is this machine's: it may be that of a clone's original.
+    """
     published = disk_facts.read(tuple(entries))
     names = published.luns | published.former
     state = node_state.read(published.state, names)
     if state is None or not (writer.boot_id == me.boot_id or me.follows(writer.boot_id)):
         raise StoreUnavailable("the store has no state that is surely this machine's")
-    state = replace(state, gate=node_state.Gate.OFF, findings=(), removed=True)
+    state = replace(state, gate=node_state.GateState.OFF, findings=(), removed=True)
     kept = (entry for entry in entries if not entry.startswith(disk_facts.STATE))
     return frozenset({*kept, disk_facts.STATE + node_state.write(state, names)})

@@ -13,18 +13,21 @@ from pathlib import Path
 
 from enforcer.boot.hold import switch, system_stacks
 from enforcer.boot.hold.exposure import CODE
-from enforcer.boot.hold.rebuilding import Rebuilder, Result
-from enforcer.frontend.control_client import Client, Refused
+from enforcer.boot.hold.rebuilding import ImageRebuilder, RebuildResult
+from enforcer.frontend.control_client import ControlClient, Refused
 from enforcer.health import answers
-from enforcer.model.findings import Finding, ranked
+from enforcer.model.findings import Finding, rank_findings
 from enforcer.util.errors import EnforcerError, NotListening
 
-WAIT_S = 300.0  # the daemon reads every guarded disk, and each initramfs
+TIMEOUT_S = 300.0  # the daemon reads every guarded disk, and each initramfs
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
-    """``findings``: those about the next boot that are left, and are not accepted."""
+class SafeBootResult:
+    """The result of securing the next boot.
+
+    ``findings`` are those about the next boot that are left, and are not accepted.
+    """
 
     rebuilt: Sequence[str]
     failures: Sequence[str]
@@ -37,19 +40,19 @@ class Outcome:
         return [*self.failures, *stacks[:3], *more]
 
 
-def secure(socket: Path | str, rebuilder: Rebuilder, accept: Sequence[str], *, asked: bool) -> Outcome:
+def secure(socket: Path | str, rebuilder: ImageRebuilder, accept: Sequence[str], *, asked: bool) -> SafeBootResult:
     """Let the daemon write its files, and if the hold is on, rebuild each image that lacks it. Raises nothing.
 
     ``asked``: the administrator has asked for the hold, so an image of an unknown kind is replaced too.
     """
-    root, result, failures = rebuilder.root, Result(), list[str]()
+    root, result, failures = rebuilder.root, RebuildResult(), list[str]()
     if not (root / system_stacks.SCRIPT).exists():  # as on a node of the chart, whose status has the findings
-        return Outcome((), (), ())
+        return SafeBootResult((), (), ())
 
     def ask() -> Mapping[str, object]:
         try:
             with contextlib.suppress(NotListening, Refused):  # no daemon, or one that can have no hold
-                answer = Client(socket, timeout=WAIT_S).ask("hold")
+                answer = ControlClient(socket, timeout=TIMEOUT_S).ask("hold")
                 return answer if "on" in answer else {}  # the daemon of 0.6.0 does not know this version's images
         except EnforcerError as error:
             failures.append(f"the next boot is not checked: {error}; later, run: enforcer policy reload")
@@ -63,5 +66,5 @@ def secure(socket: Path | str, rebuilder: Rebuilder, accept: Sequence[str], *, a
         result = rebuilder.rebuild(with_hold=True, asked=asked)
         if answer:
             found = answers.findings(again) if (again := ask()) else []
-    left = [each for each in ranked(found, accept) if not each.accepted]
-    return Outcome(result.rebuilt, [*result.failures, *failures], left)
+    left = [each for each in rank_findings(found, accept) if not each.accepted]
+    return SafeBootResult(result.rebuilt, [*result.failures, *failures], left)

@@ -30,7 +30,7 @@ _OPEN_TREE, _AT_FDCWD, _CLONE, _NO_AUTOMOUNT = 428, -100, 1, 0x800
 _LOCK_S = 30.0
 
 
-class Place(NamedTuple):
+class SealPlace(NamedTuple):
     """A directory of the filesystem that is mounted at ``base``. Later mounts may hide it."""
 
     base: str
@@ -56,23 +56,26 @@ class Seals:
                     self._types[str("/" / target.relative_to(top))] = mount.fstype
 
     def is_mounted(self, path: str) -> bool:
-        """An automount alone does not count."""
+        """Return True if a filesystem is mounted at a path.
+
+        An automount alone does not count.
+        """
         return self._types.get(path, b"autofs") != b"autofs"
 
-    def place(self, path: str) -> Place:
+    def place(self, path: str) -> SealPlace:
         """Find the directory that a mount at this path would hide, or hides."""
-        return Place(next((top for top in parents(path) if top in self._types), "/"), path)
+        return SealPlace(next((top for top in parents(path) if top in self._types), "/"), path)
 
-    def keep_only(self, wanted: Collection[Place], missing: Collection[Place] = ()) -> list[str]:
+    def keep_only(self, wanted: Collection[SealPlace], missing: Collection[SealPlace] = ()) -> list[str]:
         """Seal these directories, and clear all others. Those of ``missing`` are made first. Returns what has failed.
 
         Each is sealed only once, so a flag that an administrator has cleared stays off.
         """
-        recorded, troubles = self._recorded(), list[str]()
+        recorded, errors = self._recorded(), list[str]()
         kept = {*recorded}
         for place in sorted(recorded.difference(wanted)):
-            if trouble := self.clear(place):
-                troubles.append(trouble)
+            if error_text := self.clear(place):
+                errors.append(error_text)
             else:
                 kept.remove(place)
         new = sorted(place for place in wanted if place not in recorded and self.is_mounted(place.base))
@@ -84,11 +87,14 @@ class Seals:
                     _seal(directory)
             except OSError as error:
                 if place in missing or error.errno not in (errno.ENOENT, errno.ENOTDIR):
-                    troubles.append(f"services can write into {place.path} until it is mounted: {error.strerror}")
-        return troubles
+                    errors.append(f"services can write into {place.path} until it is mounted: {error.strerror}")
+        return errors
 
-    def clear(self, place: Place) -> str:
-        """Clear the flag if it is ours, or say why it stays."""
+    def clear(self, place: SealPlace) -> str:
+        """Clear the flag if it is ours.
+
+        Returns why it stays, or "".
+        """
         if not self.is_mounted(place.base):
             return f"{place.path} may keep the immutable flag, because {place.base} is not mounted"
         try:
@@ -100,7 +106,7 @@ class Seals:
         return ""
 
     @contextlib.contextmanager
-    def _opened(self, place: Place, *, make: bool) -> Iterator[int]:
+    def _opened(self, place: SealPlace, *, make: bool) -> Iterator[int]:
         """Open a directory in a copy of its mount that has no mounts on it. So no mounted filesystem gets the flag."""
         with contextlib.ExitStack() as stack:
             directory = _clone(self._root / place.base.lstrip("/"))
@@ -113,14 +119,14 @@ class Seals:
                 stack.callback(os.close, directory)
             yield directory
 
-    def _recorded(self) -> set[Place]:
+    def _recorded(self) -> set[SealPlace]:
         try:
             listed = json.loads((self._root / RECORD).read_bytes())["directories"]
-            return {Place(base, path) for base, path in listed if PurePath(path).is_relative_to(base)}
+            return {SealPlace(base, path) for base, path in listed if PurePath(path).is_relative_to(base)}
         except (FileNotFoundError, ValueError, LookupError, TypeError):
             return set()
 
-    def _record(self, places: Collection[Place]) -> None:
+    def _record(self, places: Collection[SealPlace]) -> None:
         if places:
             text = json.dumps({"schema": 1, "directories": sorted(places)})
             atomic_file.write(self._root / RECORD, text, durable=True)
@@ -132,7 +138,7 @@ class Seals:
 def locked(root: Path) -> Iterator[Seals]:
     """Keep other processes from the flags, and from the list of waiting lines. Raises OSError."""
     (root / WAITING).parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    with file_lock.held((root / WAITING).with_suffix(".lock"), _LOCK_S):
+    with file_lock.locked((root / WAITING).with_suffix(".lock"), _LOCK_S):
         yield Seals(root)
 
 

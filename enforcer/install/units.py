@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What an installation has to know of the running systemd."""
+"""Queries to the running systemd that an installation needs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ RESTART = "for unit in enforcer-revoker enforcer-keeper enforcerd; do systemctl 
 
 
 def has_systemd() -> bool:
-    """False in a chroot: the gate in the kernel is then another system's."""
+    """Return True if systemd runs this system.
+
+    In a chroot it does not, and the gate in the kernel is another system's.
+    """
     return Path("/run/systemd/system").is_dir() and subprocess.call(["systemd-detect-virt", "-q", "--chroot"]) != 0
 
 

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer-unlabel.service``: takes the label of the last boot off a Kubernetes Node whose gate has not come up."""
+"""Removes the last boot's label from a Kubernetes Node whose gate has not come up.
+
+This is the command of ``enforcer-unlabel.service``.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from enforcer.settings import Settings
 from enforcer.util.errors import EnforcerError
 
 _FIRST_PAUSE_S = 5  # on a node of the control plane, the API server starts after the kubelet
-_MOST_PAUSE_S = 60  # a node that has left its cluster never gets an answer
+_MAX_PAUSE_S = 60  # a node that has left its cluster never gets an answer
 
 
 def _is_in_force(pins: Path) -> bool:
@@ -25,18 +28,18 @@ def _is_in_force(pins: Path) -> bool:
     return False
 
 
-def until_done(chosen: Settings) -> None:
+def unlabel_with_retries(chosen: Settings) -> None:
     """Try until the label is off, or the gate is in force after all."""
-    told = ""
+    reported = ""
     pause_s = _FIRST_PAUSE_S
     while not _is_in_force(Path(chosen.paths.bpffs)) and (left := unlabel(chosen)):
-        if left != told:
-            print(told := left, file=sys.stderr, flush=True)
+        if left != reported:
+            print(reported := left, file=sys.stderr, flush=True)
         if not chosen.store.endpoints:  # the settings have a mistake, which no retry mends
             return
         sleep(pause_s)
-        pause_s = min(pause_s + 1, _MOST_PAUSE_S)
+        pause_s = min(pause_s + 1, _MAX_PAUSE_S)
 
 
 if __name__ == "__main__":
-    until_done(settings.for_repair())
+    unlabel_with_retries(settings.load_for_repair())

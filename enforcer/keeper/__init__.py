@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""enforcer-keeper: the node's session, the kernel's deadline, the daemon's progress. Nothing else."""
+"""enforcer-keeper renews the session, moves the kernel's deadline, and watches the daemon."""

@@ -18,19 +18,19 @@ from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.deadlines import Deadlines
 from enforcer.node import boot_terms
 from enforcer.node.files import read_deadline
-from enforcer.node.identity import forget_session, promise_nothing
+from enforcer.node.identity import forget_session, withdraw_promises
 from enforcer.node.keeper_state import FILE, KeeperState, last_ttl_s, read_state, write_state
 from enforcer.settings import Settings, StoreKind
 from enforcer.settings import terms as settings_terms
-from enforcer.settings.changes import KEEPER, after_reload, differing, values
+from enforcer.settings.changes import KEEPER, after_reload, differing_names, values
 
 log = logging.getLogger(KEEPER)
-_LEAST_RENEW_S = 1.0
+_MIN_RENEW_S = 1.0
 
 
-def under_terms(chosen: Settings, cpuinfo: str) -> Settings:
+def settle_keeper_terms(chosen: Settings, cpuinfo: str) -> Settings:
     """Settle the terms, with the wanted times for self-fencing unless something depends on the old ones."""
-    wanted = within_session(settings_terms.as_wanted(chosen))
+    wanted = fit_to_session(settings_terms.without_terms(chosen))
     run_dir = Path(wanted.paths.run_dir)
 
     def retimed(terms: Settings) -> Settings:
@@ -45,18 +45,18 @@ def under_terms(chosen: Settings, cpuinfo: str) -> Settings:
                 return terms
         return replace(terms, lost=wanted.lost)
 
-    return boot_terms.settle(wanted, retimed)
+    return boot_terms.settle_terms(wanted, retimed)
 
 
 def end_promises(run_dir: Path) -> None:
-    """Let new leases promise nothing, until a keeper says what it can keep."""
+    """Make new leases promise nothing, until a keeper publishes what it can guarantee."""
     try:
-        promise_nothing(run_dir)
+        withdraw_promises(run_dir)
     except OSError:
         forget_session(run_dir)
 
 
-def within_session(chosen: Settings) -> Settings:
+def fit_to_session(chosen: Settings) -> Settings:
     """Keep the cut and the watchdog of the keeper before, if the last session is too short for the new times."""
     run_dir = Path(chosen.paths.run_dir)
     granted_s = last_ttl_s(run_dir) if chosen.store.kind is StoreKind.ETCD else 0
@@ -80,12 +80,15 @@ def renew_s(chosen: Settings, granted_s: int) -> float:
     wanted = chosen.deadlines()
     if granted_s >= wanted.ttl_s:
         return wanted.renew_s
-    fitting_s = Deadlines(granted_s, watchdog_s=wanted.watchdog_s, cut_s=wanted.cut_s).most_renew_s
-    return min(wanted.renew_s, max(fitting_s, _LEAST_RENEW_S))
+    fitting_s = Deadlines(granted_s, watchdog_s=wanted.watchdog_s, cut_s=wanted.cut_s).max_renew_s
+    return min(wanted.renew_s, max(fitting_s, _MIN_RENEW_S))
 
 
-class InForce:
-    """Tells the daemon, the unit's reload and the next keeper. A failure to do so stops no renewal."""
+class KeeperStatePublisher:
+    """Publishes the keeper's state for the daemon, the unit's reload and the next keeper.
+
+    A failure to do so stops no renewal.
+    """
 
     def __init__(self, chosen: Settings) -> None:
         self._run_dir = Path(chosen.paths.run_dir)
@@ -99,32 +102,35 @@ class InForce:
             pid=os.getpid(), settings=in_force, ttl_s=last_ttl_s(self._run_dir), least_ttl_s=before.least_ttl_s
         )
 
-    def begin(self) -> None:
-        """Call it once this is the only keeper."""
+    def start(self) -> None:
+        """Write the first state.
+
+        Call it once this is the only keeper.
+        """
         self._write(self._state)
 
-    def granted(self, ttl_s: int, least_ttl_s: int) -> None:
+    def on_session_opened(self, ttl_s: int, least_ttl_s: int) -> None:
         """Note an opened session. ``least_ttl_s`` is 0 unless the store has just granted more than was asked."""
         least_ttl_s = least_ttl_s or min(self._state.least_ttl_s, ttl_s)
         self._write(replace(self._state, ttl_s=ttl_s, least_ttl_s=least_ttl_s))
 
-    def renamed(self, name: str) -> None:
+    def on_renamed(self, name: str) -> None:
         """Note the node's new name."""
         self._write(replace(self._state, settings={**self._state.settings, "node.name": name}))
 
-    def joined(self, io_timeout_s: int) -> None:
+    def on_joined(self, io_timeout_s: int) -> None:
         """Note the io_timeout by which sanlock renews."""
         if io_timeout_s != self._state.io_timeout_s:
             self._write(replace(self._state, io_timeout_s=io_timeout_s))
 
-    def reloaded(self, began_ns: int, fresh: Settings) -> list[str]:
+    def on_reloaded(self, began_ns: int, fresh: Settings) -> list[str]:
         """Note a reload. Returns the names of the changed settings that it has not applied."""
-        read = values(settings_terms.as_wanted(fresh), KEEPER)
+        read = values(settings_terms.without_terms(fresh), KEEPER)
         now = after_reload(self._state.settings, read)
         self._write(replace(self._state, settings=now, reloaded_ns=began_ns, reload_error=""))
-        return differing(now, read)
+        return differing_names(now, read)
 
-    def not_reloaded(self, began_ns: int, why: str) -> None:
+    def on_reload_failed(self, began_ns: int, why: str) -> None:
         """Note a reload that has failed."""
         self._write(replace(self._state, reloaded_ns=began_ns, reload_error=why))
 

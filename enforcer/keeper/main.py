@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer-keeper``: keeps the node's session alive and tells the kernel until when.
+"""``enforcer-keeper``: keeps the node's session alive, and writes its deadline for the kernel.
 
-It is a process of its own so that nothing the daemon does (a policy reload, a long scan, a restart, a crash) can
-delay a renewal. It has no policy and serves no upcall. If it dies, the kernel's deadline passes by itself and every
-guarded device is refused: it cannot fail open.
+It is a process of its own so that nothing the daemon does (a policy reload, a long scan, a restart, a crash) can delay
+a renewal. It has no policy and serves no upcall. If it dies, the kernel's deadline passes by itself and every guarded
+device is refused: it cannot fail open.
 
 All of it is locked into memory, so it must be small, and what costs memory is settled here, before anything is loaded
 that would take it.
@@ -30,10 +30,11 @@ NAME = "enforcer-keeper"
 
 
 def _stay_small(endpoints: Sequence[str]) -> None:
-    """asyncio loads OpenSSL if it can, 6 MB that would be locked for nothing where no endpoint speaks TLS.
+    """Reduce the memory that will be locked.
 
-    None in sys.modules makes an import fail (importlib, "The module cache"); asyncio does without, as it does in a
-    Python that was built so.
+    asyncio loads OpenSSL if it can, 6 MB that would be locked for nothing where no endpoint speaks TLS. None in
+    sys.modules makes an import fail (importlib, "The module cache"); asyncio does without, as it does in a Python that
+    was built so.
     """
     import threading
 
@@ -57,8 +58,8 @@ def parser() -> Parser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run; returns the exit code."""
-    hangup.note()
+    """Run the keeper, and return the exit code."""
+    hangup.start_recording()
     with quiet_interrupt():
         options = parser().parse_args(arguments)
     return single_instance.run(NAME, lambda: _serve(options.config))
@@ -68,7 +69,7 @@ def _serve(config: Path | None) -> None:
     with quiet_interrupt():
         from enforcer import settings
 
-        chosen = settings.for_start(config, fencing=False)
+        chosen = settings.load_for_start(config, fencing=False)
         _stay_small(chosen.store.endpoints)
         import asyncio
         import logging
@@ -82,7 +83,7 @@ def _serve(config: Path | None) -> None:
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
     single_instance.lock(NAME, run_dir / "keeper.lock")  # first, because a second keeper must not change the terms
     keeper = Keeper(chosen)
-    priority.go_first(NAME)
+    priority.raise_priority(NAME)
     lock_memory(logging.getLogger(NAME))  # a keeper that waits for a page from a hung disk cannot renew
     asyncio.run(serve(keeper))
 

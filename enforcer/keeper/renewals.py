@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Until when this node may write, where sanlock renews: seen on the shared disk, not asked for.
+"""Derives this node's write deadline from sanlock's renewals, as read from the shared disk.
 
 sanlock writes its time into this host's delta lease at every renewal. A read that finds another one than the read
 before proves a renewal after that earlier read had begun. So the beginning of the earlier read is t0: too early by one
@@ -18,26 +18,29 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from enforcer.settings import Store
-from enforcer.stores.sanlock.area import Area, Delta
-from enforcer.stores.sanlock.client import SOCKET, SanlockDaemon, Space
+from enforcer.settings import StoreSettings
+from enforcer.stores.sanlock.area import DeltaLease, RecordArea
+from enforcer.stores.sanlock.client import SOCKET, LockSpace, SanlockDaemon
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
-LOOK_S = 1.0
+READ_INTERVAL_S = 1.0
 
 
-class Renewals:
-    """What the reads say, in their order. All times are boot clock, nanoseconds."""
+class SanlockRenewals:
+    """The last renewal that the reads have proven.
+
+    All times are nanoseconds of the boot clock.
+    """
 
     def __init__(self) -> None:
         self.renewed_ns = 0  # t0; 0: none was seen yet
         self.io_timeout_s = 0  # sanlock's, at that renewal
-        self._last: tuple[Delta, int] | None = None
+        self._last: tuple[DeltaLease, int] | None = None
 
-    def saw(self, delta: Delta, began_ns: int, *, ours: bool) -> None:
-        """One more read, which began then."""
+    def record_read(self, delta: DeltaLease, began_ns: int, *, ours: bool) -> None:
+        """Record one more read, which began at ``began_ns``."""
         renewed = self._last is not None and self._last[0] != delta and delta.timestamp and ours
         if renewed and self._last is not None and delta.io_timeout_s:
             self.renewed_ns, self.io_timeout_s = self._last[1], delta.io_timeout_s
@@ -45,20 +48,21 @@ class Renewals:
 
 
 async def follow(
-    store: Store,
-    tell: Callable[[int | None, float], Awaitable[None]],
+    store: StoreSettings,
+    publish: Callable[[int | None, float], Awaitable[None]],
     socket: str = SOCKET,
     *,
     joined: Callable[[int], None] = lambda _: None,
 ) -> None:
-    """For ever: ``tell`` the deadline (None: not known yet) and for how many seconds to stay with it.
+    """Follow sanlock's renewals for ever.
 
-    ``joined`` hears the io_timeout by which sanlock renews, or 0 before the first renewal.
+    ``publish`` receives the deadline (None if it is not known yet), and for how many seconds to stay with it.
+    ``joined`` receives the io_timeout by which sanlock renews, or 0 before the first renewal.
     """
-    space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
-    area, daemon, renewals = Area(store.device, store.cluster), SanlockDaemon(socket), Renewals()
+    space = LockSpace(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
+    area, daemon, renewals = RecordArea(store.device, store.cluster), SanlockDaemon(socket), SanlockRenewals()
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="renewals")
-    loop, trouble = asyncio.get_running_loop(), ""
+    loop, last_problem = asyncio.get_running_loop(), ""
     try:
         while True:
             began_ns = boot_ns()
@@ -66,31 +70,31 @@ async def follow(
             while not read.done():  # a disk that hangs stops nothing but the renewals
                 await asyncio.wait({read}, timeout=0.1)
                 if not read.done():
-                    await tell(_deadline(store, renewals), LOOK_S)
-            now = ""
+                    await publish(_deadline(store, renewals), READ_INTERVAL_S)
+            problem = ""
             try:
                 delta = read.result()[store.host_id]
-                renewals.saw(delta, began_ns, ours=await daemon.joined(space, budget_s=LOOK_S))
-                now = _other_timeout(store, delta)
+                renewals.record_read(delta, began_ns, ours=await daemon.is_joined(space, budget_s=READ_INTERVAL_S))
+                problem = _timeout_mismatch(store, delta)
                 joined(renewals.io_timeout_s)
             except StoreUnavailable as error:
-                now = str(error)
-            if now != trouble:
-                log.warning("%s", now or "sanlock's renewals are seen again")
-            trouble = now
-            await tell(_deadline(store, renewals), LOOK_S)
+                problem = str(error)
+            if problem != last_problem:
+                log.warning("%s", problem or "sanlock's renewals are seen again")
+            last_problem = problem
+            await publish(_deadline(store, renewals), READ_INTERVAL_S)
     finally:
         thread.shutdown(wait=False)
 
 
-def _deadline(store: Store, renewals: Renewals) -> int | None:
+def _deadline(store: StoreSettings, renewals: SanlockRenewals) -> int | None:
     if not renewals.renewed_ns:
         return None
     return replace(store, io_timeout_s=float(renewals.io_timeout_s)).deadlines().stop_ns(renewals.renewed_ns)
 
 
-def _other_timeout(store: Store, delta: Delta) -> str:
-    """What to say if sanlock has joined with another io_timeout than the settings name; "" if it has not."""
+def _timeout_mismatch(store: StoreSettings, delta: DeltaLease) -> str:
+    """Return a warning if sanlock has joined with another io_timeout than the settings name, or ""."""
     if not delta.timestamp or delta.io_timeout_s == store.io_timeout_s:
         return ""
     return (

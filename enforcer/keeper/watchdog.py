@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One watchdog device: opened, made sure of, fed, and stopped only in order (linux/watchdog.h,
-Documentation/watchdog/watchdog-api.rst).
+"""Opens, verifies, feeds and stops one watchdog device.
 
-**Half the time.** Whoever is killed closes the device, and the kernel feeds the watchdog once more when it is closed
-without a word (watchdog_release, drivers/watchdog/watchdog_dev.c); a process that was stopped between its look at the
-clock and its ioctl feeds once when it goes on. Either may come at any moment before the machine is reset. So the device
-is programmed with half of W: one meal that came too late is digested within W all the same.
+See linux/watchdog.h and Documentation/watchdog/watchdog-api.rst.
+
+**Half the timeout.** A process that is killed closes the device, and the kernel feeds the watchdog once more when it is
+closed without the magic character (watchdog_release, drivers/watchdog/watchdog_dev.c). A process that was stopped
+between its read of the clock and its ioctl feeds once when it goes on. Either may come at any moment before the machine
+is reset. So the device is programmed with half of W: after one late keep-alive it still fires within W.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from typing import Protocol
 from enforcer.util.errors import EnforcerError
 
 
-class Can(IntFlag):
-    """options of struct watchdog_info, as far as they matter."""
+class WatchdogOption(IntFlag):
+    """The relevant options of struct watchdog_info."""
 
     SETTIMEOUT = 0x0080
     MAGICCLOSE = 0x0100
@@ -47,34 +48,40 @@ class NoWatchdog(EnforcerError):
 
 
 class Watchdog(Protocol):
-    """What is fed."""
+    """A watchdog that can be fed."""
 
     def feed(self) -> None:
-        """Once. Raises OSError."""
+        """Send one keep-alive.
+
+        Raises OSError.
+        """
 
     def stop(self) -> None:
-        """Nothing is to be reset any more; with nowayout the machine is reset nevertheless. Raises OSError."""
+        """Disarm the watchdog.
 
-    def leave(self) -> None:
-        """Close it as it is: it runs on."""
+        With nowayout the machine is reset nevertheless. Raises OSError.
+        """
+
+    def close_running(self) -> None:
+        """Close the device, and leave the watchdog running."""
 
 
 @dataclass(frozen=True, slots=True)
-class Support:
+class WatchdogSupport:
     """The answer to WDIOC_GETSUPPORT."""
 
-    options: Can
+    options: WatchdogOption
     identity: str
 
     def problem(self) -> str:
-        """Why no promise can be built upon this driver, or ""."""
-        if self.options & Can.ALARMONLY:
+        """Return why no promise can be built upon this driver, or ""."""
+        if self.options & WatchdogOption.ALARMONLY:
             return "it only sounds an alarm"
-        if not self.options & Can.SETTIMEOUT:
+        if not self.options & WatchdogOption.SETTIMEOUT:
             return "its time-out cannot be set"
-        if not self.options & Can.KEEPALIVEPING:
+        if not self.options & WatchdogOption.KEEPALIVEPING:
             return "it takes no keep-alive"
-        if not self.options & Can.MAGICCLOSE:
+        if not self.options & WatchdogOption.MAGICCLOSE:
             return "a keeper that is killed would stop it"
         return ""
 
@@ -82,7 +89,7 @@ class Support:
 class WatchdogDevice:
     """A watchdog that is running and ours; the kernel gives it to one process at a time."""
 
-    def __init__(self, fd: int, support: Support, timeout_s: int) -> None:
+    def __init__(self, fd: int, support: WatchdogSupport, timeout_s: int) -> None:
         self._fd = fd
         self.support, self.timeout_s = support, timeout_s
 
@@ -95,20 +102,21 @@ class WatchdogDevice:
         finally:
             os.close(self._fd)
 
-    def leave(self) -> None:
+    def close_running(self) -> None:
         os.close(self._fd)
 
 
 def programmed_s(watchdog_s: float) -> int:
-    """What a device is told where W = ``watchdog_s`` stands in the arithmetic."""
+    """Return the timeout to set in the device, for W = ``watchdog_s``."""
     return max(1, int(watchdog_s / 2))
 
 
-def opened(path: str | Path, watchdog_s: float, *, idle: bool) -> WatchdogDevice:
-    """Open it, which starts it, or takes it over while it runs: that alone does not feed it. Raises NoWatchdog.
+def open_watchdog(path: str | Path, watchdog_s: float, *, idle: bool) -> WatchdogDevice:
+    """Open a watchdog, which starts it, or takes it over while it runs.
 
-    ``watchdog_s``: W. ``idle``: nothing guarded is in use here, so what is found unfit may be stopped again; else it
-    is left as it is, because a keeper before us may have promised that it bites.
+    The open alone does not feed it. ``watchdog_s`` is W. ``idle`` means that nothing guarded is in use here, so an
+    unfit device may be stopped again. Otherwise it is left as it is, because an earlier keeper may have promised that
+    it fires. Raises NoWatchdog.
     """
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
@@ -122,7 +130,7 @@ def opened(path: str | Path, watchdog_s: float, *, idle: bool) -> WatchdogDevice
     try:
         if problem := support.problem():
             raise NoWatchdog(f"{path} ({support.identity}) is of no use: {problem}", hint="name another device")
-        return WatchdogDevice(fd, support, _programmed(fd, path, support, programmed_s(watchdog_s)))
+        return WatchdogDevice(fd, support, _set_timeout(fd, path, support, programmed_s(watchdog_s)))
     except NoWatchdog:
         with contextlib.suppress(OSError):
             if idle:
@@ -131,22 +139,22 @@ def opened(path: str | Path, watchdog_s: float, *, idle: bool) -> WatchdogDevice
         raise
 
 
-def _support(fd: int, path: str | Path) -> Support:
+def _support(fd: int, path: str | Path) -> WatchdogSupport:
     answer = bytearray(40)
     try:
         fcntl.ioctl(fd, GETSUPPORT, answer)
     except OSError as error:
         raise NoWatchdog(f"{path} is not a watchdog: {error.strerror}", hint="ls /dev/watchdog*") from error
     options, _, identity = struct.unpack("II32s", answer)
-    return Support(Can(options), identity.partition(b"\0")[0].decode("ascii", "replace"))
+    return WatchdogSupport(WatchdogOption(options), identity.partition(b"\0")[0].decode("ascii", "replace"))
 
 
-def _programmed(fd: int, path: str | Path, support: Support, wanted_s: int) -> int:
-    told = bytearray(struct.pack("i", wanted_s))
+def _set_timeout(fd: int, path: str | Path, support: WatchdogSupport, wanted_s: int) -> int:
+    buffer = bytearray(struct.pack("i", wanted_s))
     try:
-        fcntl.ioctl(fd, SETTIMEOUT, told)  # feeds it as well
-        fcntl.ioctl(fd, GETTIMEOUT, told)
-        (timeout_s,) = struct.unpack("i", told)
+        fcntl.ioctl(fd, SETTIMEOUT, buffer)  # feeds it as well
+        fcntl.ioctl(fd, GETTIMEOUT, buffer)
+        (timeout_s,) = struct.unpack("i", buffer)
         wrong = "" if 0 < timeout_s <= wanted_s else f"it waits for {timeout_s} s instead"
     except OSError as error:
         timeout_s, wrong = 0, f"{error.strerror}"

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""When the watchdog is fed: a thread of its own, which waits for no store, no disk and no log.
+"""Feeds the watchdog from a thread of its own, which waits for no store, no disk and no log.
 
-It is fed before the last moment that ``model/deadlines.py`` allows, whatever is in use; after that only if nothing that
-is guarded is in use here: a node that can write to nothing need not die for it.
+It is fed before the last moment that ``model/deadlines.py`` allows, whatever is in use. After that it is fed only if
+nothing guarded is in use here: a node that can write to nothing need not be reset.
 
-**That look is sure.** It is taken after the kernel's deadline has passed, which is never later than the last meal. From
-then on the guard lets nothing begin, and what it let through before was counted before it was judged (bpf/guard.h,
-gate.h). So a count of zero stays zero until the deadline is moved, which only this process does, after a renewal. An
-orderly end makes the deadline pass first, for the same reason.
+**That check is reliable.** It is made after the kernel's deadline has passed, which is never later than the last
+keep-alive. From then on the guard lets nothing begin, and what it let through before was counted before it was judged
+(bpf/guard.h, gate.h). So a count of zero stays zero until the deadline is moved, which only this process does, after a
+renewal. An orderly stop makes the deadline pass first, for the same reason.
 
 An open that waits for its verdict, or was refused, is no use. Otherwise a node would be reset that only tries to use
 what another one has.
@@ -25,21 +25,26 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.disks.resource import DevNum
 from enforcer.util.clock import boot_ns
 
-MEALS = 5  # within the time-out that the device was told
+FEEDS_PER_TIMEOUT = 5  # within the time-out that the device was told
 
 
 def may_feed(now_ns: int, last_pet_ns: int, *, refused: bool, in_use: Callable[[], bool]) -> bool:
-    """Whether a meal that begins now is right. ``refused``: what should have cut us off has failed."""
+    """Return True if the watchdog may be fed now.
+
+    ``refused`` means that the cut has failed.
+    """
     return (now_ns < last_pet_ns and not refused) or not in_use()
 
 
-def used(tables: Tables, cut: Callable[[], frozenset[DevNum]] = frozenset) -> bool:
-    """True unless nothing that is guarded can be written to from here. ``cut()``: devices that are cut off for sure.
+def has_guarded_use(tables: Tables, cut: Callable[[], frozenset[DevNum]] = frozenset) -> bool:
+    """Return True if a guarded device may be written to from here.
+
+    ``cut()`` returns the devices that are cut off for sure.
 
     A lease that is live counts although nothing is counted: what began before the kernel counted is not.
     """
-    off, readers = cut(), set(tables.readers.each_key())
-    for key in tables.guard.each_key():
+    off, readers = cut(), set(tables.readers.iter_keys())
+    for key in tables.guard.iter_keys():
         entry, counts = tables.guard.get(key), tables.ledger.get(key)
         if (
             entry is None
@@ -60,8 +65,11 @@ def used(tables: Tables, cut: Callable[[], frozenset[DevNum]] = frozenset) -> bo
     return False
 
 
-class Feeder:
-    """Opens the device as soon as it may be fed, and feeds it. What it has to say is read from ``trouble``."""
+class WatchdogFeeder:
+    """Opens the device as soon as it may be fed, and feeds it.
+
+    Its last problem is in ``error``.
+    """
 
     def __init__(
         self,
@@ -70,69 +78,75 @@ class Feeder:
         *,
         in_use: Callable[[], bool],
         refused: Callable[[], bool],
-        opens: Callable[..., Watchdog],
+        open_device: Callable[..., Watchdog],
         clock_ns: Callable[[], int] = boot_ns,
     ) -> None:
-        """``watchdog_s``: W. ``in_use()`` may raise OSError or EnforcerError, which counts as use."""
+        """Set up the feeder.
+
+        ``watchdog_s`` is W. ``in_use()`` may raise OSError or EnforcerError, which counts as use.
+        """
         self._path, self._watchdog_s, self._in_use, self._refused = path, watchdog_s, in_use, refused
-        self._opens, self._clock_ns = opens, clock_ns
+        self._open_device, self._clock_ns = open_device, clock_ns
         self._device: Watchdog | None = None
-        self._ends = threading.Event()
+        self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self.last_pet_ns = 0  # boot clock; written by the keeper after each renewal
-        self.trouble = "it was not opened yet"
+        self.error = "it was not opened yet"
 
     @property
     def armed(self) -> bool:
         """True while the device is ours and is fed: only then it may be promised."""
-        return self._device is not None and not self.trouble
+        return self._device is not None and not self.error
 
     def start(self) -> None:
-        """Begin; returns at once."""
+        """Start the thread, and return at once."""
         self._thread = threading.Thread(target=self._run, name="watchdog", daemon=True)
         self._thread.start()
 
-    def once(self) -> None:
-        """One look, and a meal if it is right. Raises nothing."""
+    def feed_once(self) -> None:
+        """Feed the watchdog once, if that is allowed.
+
+        Raises nothing.
+        """
         try:
-            if not may_feed(self._clock_ns(), self.last_pet_ns, refused=self._refused(), in_use=self._busy):
+            if not may_feed(self._clock_ns(), self.last_pet_ns, refused=self._refused(), in_use=self._may_be_in_use):
                 return
             if self._device is None:  # not before it may be fed: to set its time-out is a meal
-                self._device = self._opens(self._path, self._watchdog_s, idle=not self._busy())
+                self._device = self._open_device(self._path, self._watchdog_s, idle=not self._may_be_in_use())
             self._device.feed()
-            self.trouble = ""
+            self.error = ""
         except NoWatchdog as error:
-            self.trouble = f"{error}; {error.hint}" if error.hint else str(error)
+            self.error = f"{error}; {error.hint}" if error.hint else str(error)
         except OSError as error:
-            self.trouble = f"{self._path} takes no keep-alive: {error.strerror}"
+            self.error = f"{self._path} takes no keep-alive: {error.strerror}"
 
-    def end(self) -> bool:
-        """No more meals. It is stopped if nothing is in use: the kernel's deadline must have passed already.
+    def stop(self) -> bool:
+        """Stop feeding, and disarm the watchdog if nothing is in use.
 
-        True if it does not run on.
+        The kernel's deadline must have passed already. Returns True if the watchdog was disarmed.
         """
-        self._ends.set()
+        self._stopping.set()
         if self._thread is not None:
             self._thread.join()
         device, self._device = self._device, None
         if device is None:
             return False
-        if self._busy():
-            device.leave()
+        if self._may_be_in_use():
+            device.close_running()
             return False
         try:
             device.stop()
         except OSError as error:
-            self.trouble = f"{self._path}: {error.strerror}"
+            self.error = f"{self._path}: {error.strerror}"
             return False
         return True
 
-    def _busy(self) -> bool:
+    def _may_be_in_use(self) -> bool:
         try:
             return self._in_use()
         except Exception:  # a doubt is a use
             return True
 
     def _run(self) -> None:
-        while not self._ends.wait(programmed_s(self._watchdog_s) / MEALS):
-            self.once()
+        while not self._stopping.wait(programmed_s(self._watchdog_s) / FEEDS_PER_TIMEOUT):
+            self.feed_once()

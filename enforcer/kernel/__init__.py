@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The kernel half as Python sees it: the shared layout, loading and pinning, tables, events, the upcall."""
+"""Python interface to the BPF programs: shared layout, loading, pinning, tables, events, upcall."""

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Mirror of ``bpf/enforcer.h``. :func:`mismatches` holds every size and offset against the BTF of the object, so a
-change on one side alone is found by a test that needs no privilege, and again before the object is loaded.
+"""Python mirror of ``bpf/enforcer.h``.
+
+:func:`mismatches` compares every size and offset with the BTF of the object. So a change on one side alone is found by
+a test that needs no privilege, and again before the object is loaded.
 """
 
 from __future__ import annotations
@@ -180,7 +182,7 @@ class Params(C.Structure):
     _fields_ = (("used", _u32), ("pad", _u32), ("slots", Param * PARAMS))
 
 
-class Event(C.Structure):
+class RawEvent(C.Structure):
     _fields_ = (
         *((n, _u64) for n in ("at_ns", "intent", "start_ns", "cgroup_id", "object")),
         *((n, _u32) for n in ("kind", "tid", "tgid", "uid", "dev", "mode")),
@@ -193,28 +195,28 @@ class Event(C.Structure):
     )
 
 
-class Missing(C.Structure):
-    _fields_ = (("event", Event), ("source", C.c_ubyte * PATH_BYTES))
+class MissingDeviceEvent(C.Structure):
+    _fields_ = (("event", RawEvent), ("source", C.c_ubyte * PATH_BYTES))
 
 
-class Passed(C.Structure):
+class PassedMountEvent(C.Structure):
     _fields_ = (
-        ("event", Event),
+        ("event", RawEvent),
         *((n, _u64) for n in ("exe_ino", "exe_bytes")),
         *((n, C.c_ubyte * size) for n, size in (("source", SOURCE_BYTES), ("target", 512), ("exe", 256))),
         ("cgroup", C.c_ubyte * 512),
     )
 
 
-class Changes(C.Structure):
+class ChangeCounts(C.Structure):
     _fields_ = (("count", _u32), ("programs", _s32))
 
 
-class Local(C.Structure):
+class LocalDiskEntry(C.Structure):
     _fields_ = (("single", _u32), ("changes", _u32), ("touching", _u32 * TOUCHING))
 
 
-class Guard(C.Structure):
+class GuardTableEntry(C.Structure):
     _fields_ = (
         ("state", _u32),
         ("flags", _u32),
@@ -225,7 +227,7 @@ class Guard(C.Structure):
     )
 
 
-class Ledger(C.Structure):
+class LedgerEntry(C.Structure):
     _fields_ = (
         ("uses", _s64),
         ("inflight", _s64),
@@ -244,7 +246,7 @@ class Close(C.Structure):
     _fields_ = (("at_ns", _u64), ("tgid", _u32), ("pad", _u32))
 
 
-class Use(C.Structure):
+class UseEntry(C.Structure):
     _fields_ = (
         ("dev", _u32),
         ("mode", _u32),
@@ -264,11 +266,11 @@ class Writers(C.Structure):
     )
 
 
-class Handover(C.Structure):
-    _fields_ = (("file", _u64), ("n", _s64), ("use", Use))
+class CountHandover(C.Structure):
+    _fields_ = (("file", _u64), ("n", _s64), ("use", UseEntry))
 
 
-class Part(C.Structure):
+class ProtectedPart(C.Structure):
     _fields_ = (("kind", _u32), ("dev", _u32), ("id", _u64))
 
 
@@ -318,11 +320,11 @@ class Task(C.Structure):
     )
 
 
-class Self(C.Structure):
+class OwnProcessEntry(C.Structure):
     _fields_ = (("start_ticks", _u64), ("tgid", _u32), ("pad", _u32))
 
 
-class Config(C.Structure):
+class GateConfig(C.Structure):
     _fields_ = (
         ("abi", _u32),
         ("anchor_pid", _u32),
@@ -336,11 +338,11 @@ class Config(C.Structure):
     )
 
 
-class Deadline(C.Structure):
+class DeadlineEntry(C.Structure):
     _fields_ = (("deadline_ns", _u64), ("renewed_ns", _u64))
 
 
-class Stats(C.Structure):
+class GateStats(C.Structure):
     _fields_ = tuple(
         (n, _u64)
         for n in (
@@ -385,27 +387,27 @@ MIRRORS: dict[str, type[C.Structure]] = {
     "enf_ask": Ask,
     "enf_param": Param,
     "enf_params": Params,
-    "enf_event": Event,
-    "enf_missing": Missing,
-    "enf_passed": Passed,
-    "enf_changes": Changes,
-    "enf_local": Local,
-    "enf_guard": Guard,
-    "enf_ledger": Ledger,
+    "enf_event": RawEvent,
+    "enf_missing": MissingDeviceEvent,
+    "enf_passed": PassedMountEvent,
+    "enf_changes": ChangeCounts,
+    "enf_local": LocalDiskEntry,
+    "enf_guard": GuardTableEntry,
+    "enf_ledger": LedgerEntry,
     "enf_close": Close,
     "enf_reader": Reader,
-    "enf_use": Use,
-    "enf_handover": Handover,
-    "enf_part": Part,
+    "enf_use": UseEntry,
+    "enf_handover": CountHandover,
+    "enf_part": ProtectedPart,
     "enf_writers": Writers,
     "enf_super": Super,
-    "enf_self": Self,
+    "enf_self": OwnProcessEntry,
     "enf_frame": Frame,
     "enf_open": Open,
     "enf_task": Task,
-    "enf_config": Config,
-    "enf_deadline": Deadline,
-    "enf_stats": Stats,
+    "enf_config": GateConfig,
+    "enf_deadline": DeadlineEntry,
+    "enf_stats": GateStats,
 }
 ENUMS: dict[str, tuple[type[IntEnum] | type[IntFlag], str]] = {
     "enf_op": (Op, "ENF_OP_"),
@@ -422,12 +424,15 @@ ENUMS: dict[str, tuple[type[IntEnum] | type[IntFlag], str]] = {
 
 
 def c_text(raw: Any) -> bytes:
-    """The bytes of a C string field up to its NUL."""
+    """Return the bytes of a C string field up to its NUL."""
     return bytes(raw).split(b"\0", 1)[0]
 
 
 def field_names(path: str, struct: str) -> set[str]:
-    """The fields of a struct in an object or a kernel; none if it has no such struct. Raises KernelError."""
+    """Return the field names of a struct in an object or a kernel.
+
+    The set is empty if there is no such struct. Raises KernelError.
+    """
     btf = Btf(path)
     try:
         found = btf.find(struct, BTF_KIND_STRUCT, BtfMember)
@@ -436,40 +441,40 @@ def field_names(path: str, struct: str) -> set[str]:
         btf.close()
 
 
-def _differences(what: str, there: dict[str, int], here: dict[str, int]) -> list[str]:
+def _differences(prefix: str, in_object: dict[str, int], in_python: dict[str, int]) -> list[str]:
     return [
-        f"{what}{name}: {there.get(name)} in the object, {here.get(name)} here"
-        for name in sorted(there.keys() | here.keys())
-        if there.get(name) != here.get(name)
+        f"{prefix}{name}: {in_object.get(name)} in the object, {in_python.get(name)} here"
+        for name in sorted(in_object.keys() | in_python.keys())
+        if in_object.get(name) != in_python.get(name)
     ]
 
 
 def mismatches(object_path: str) -> list[str]:
-    """Every difference in size, field name or offset between the mirrors and the object's BTF, and in the values of
-    those enums that it uses as types; empty if there is none.
+    """List all differences between the mirrors and the object's BTF.
 
-    Raises KernelError if the file holds no BTF.
+    It compares sizes, field names, offsets, and the values of those enums that the object uses as types. Raises
+    KernelError if the file holds no BTF.
     """
     btf = Btf(object_path)
-    wrong: list[str] = []
+    problems: list[str] = []
     try:
         for name, mirror in MIRRORS.items():
             struct = btf.find(name, BTF_KIND_STRUCT, BtfMember)
             if struct is None:
-                wrong.append(f"struct {name} is not in the object")
+                problems.append(f"struct {name} is not in the object")
                 continue
             size, members = struct
             if size != C.sizeof(mirror):
-                wrong.append(f"struct {name}: {size} bytes in the object, {C.sizeof(mirror)} here")
+                problems.append(f"struct {name}: {size} bytes in the object, {C.sizeof(mirror)} here")
             offsets = {field: (member.offset & 0xFFFFFF) // 8 for field, member in members.items()}
             mine = {field[0]: getattr(mirror, field[0]).offset for field in mirror._fields_}
-            wrong += _differences(f"struct {name}.", offsets, mine)
+            problems += _differences(f"struct {name}.", offsets, mine)
         for name, (numbers, prefix) in ENUMS.items():
             enum = btf.find(name, BTF_KIND_ENUM, BtfEnum)
             if enum is not None:  # clang describes an enum only where a type or a variable has it
                 values = {constant: int(member.value) for constant, member in enum[1].items()}
                 known = {prefix + key: int(number) for key, number in numbers.__members__.items()}
-                wrong += _differences(f"enum {name}: ", values, known)
+                problems += _differences(f"enum {name}: ", values, known)
     finally:
         btf.close()
-    return wrong
+    return problems

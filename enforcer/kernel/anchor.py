@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The upcall anchor: the smallest program there is, run from our own FUSE mount.
+"""The upcall anchor: a minimal program that runs from our own FUSE mount.
 
-A sleepable LSM program may follow a task to its executable and read an extended attribute of it; that file is on
-the mount that enforcerd serves, so the read arrives here as a question. The program itself only pauses. Its image
-is made here, so nothing needs a compiler, a C library or a file of the root file system at run time.
+A sleepable LSM program may follow a task to its executable and read an extended attribute of it; that file is on the
+mount that enforcerd serves, so the read arrives here as a question. The program itself only pauses. Its image is made
+here, so nothing needs a compiler, a C library or a file of the root file system at run time.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ _CODE = {
 }
 
 
-def image() -> bytes:
-    """A static ELF executable (elf(5)) whose only segment is its header and a loop around pause(2)."""
+def build_image() -> bytes:
+    """Build a static ELF executable (elf(5)) that loops around pause(2).
+
+    Its only segment holds the header and that loop.
+    """
     machine, code = _CODE[os.uname().machine]
     head = 64 + 56
     size = head + len(code)

@@ -35,18 +35,21 @@ class Btf:
 
     def __init__(self, object_path: str) -> None:
         self._lib = library()
-        what = f"{object_path} holds no BTF"
-        self._btf = self._lib.pointer("btf__parse", object_path.encode(), None, what=what)
+        error_message = f"{object_path} holds no BTF"
+        self._btf = self._lib.call_pointer("btf__parse", object_path.encode(), None, what=error_message)
 
     def close(self) -> None:
         self._lib.call("btf__free", self._btf)
 
     def find(self, name: str, kind: int, item: type[C.Structure]) -> tuple[int, dict[str, Any]] | None:
-        """(size in bytes, members by name) of a struct or enum, or None if the object does not use it."""
+        """Return the size in bytes and the members by name of a struct or enum.
+
+        Returns None if the object does not use it.
+        """
         number = self._lib.call("btf__find_by_name_kind", self._btf, name.encode(), kind)
         if number < 0:
             return None
-        address = self._lib.pointer("btf__type_by_id", self._btf, number, what=name)
+        address = self._lib.call_pointer("btf__type_by_id", self._btf, number, what=name)
         head = _BtfType.from_address(address)
         members = {}
         for index in range(head.info & 0xFFFF):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The guard's decision as the daemon understands it: the reference model of ``enf_decide()`` in ``bpf/decide.h``.
+"""Reference model of the guard's decision, ``enf_decide()`` in ``bpf/decide.h``.
+
 Beside it, where the kernel looks up the short name of a filesystem type.
 
 Both exist twice on purpose. A property test compiles the C side for the host and compares both on every input.
@@ -21,8 +22,8 @@ class GuardDecision(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class GuardQuestion:
-    """All that the guard looks at; times in nanoseconds of the boot clock."""
+class GuardInput:
+    """All inputs of the guard's decision. Times are in nanoseconds of the boot clock."""
 
     state: GuardState
     guard_flags: GuardFlag
@@ -41,14 +42,14 @@ class GuardQuestion:
     will_ask: bool = False  # early, and no gate has judged the mount yet, as with fsconfig(2)
 
 
-def live(state: GuardState, flags: GuardFlag, now_ns: int, deadline_ns: int) -> bool:
-    """True if the lease is ours, and its deadline has not passed, or is waived, or it has none."""
+def is_lease_live(state: GuardState, flags: GuardFlag, now_ns: int, deadline_ns: int) -> bool:
+    """Return True if the lease is ours, and its deadline is in the future, waived or absent."""
     waived = GuardFlag.WAIVER in flags and GuardFlag.WRITTEN in flags
     return state is GuardState.LIVE and (GuardFlag.DEADLINE not in flags or now_ns < deadline_ns or waived)
 
 
 def covers(flags: GuardFlag, cluster: bool) -> bool:
-    """True unless the lease is one that other nodes may have too, and this use does not work under their locks.
+    """Return True unless other nodes may share the lease and this use is not under their locks.
 
     No lease covers another use of a device that a reader has.
     """
@@ -57,13 +58,13 @@ def covers(flags: GuardFlag, cluster: bool) -> bool:
     return GuardFlag.CLUSTER not in flags or cluster
 
 
-def _may_reopen(q: GuardQuestion) -> bool:
+def _may_reopen(q: GuardInput) -> bool:
     in_time = GuardFlag.WAIVER in q.guard_flags or GuardFlag.DEADLINE not in q.guard_flags or q.now_ns < q.deadline_ns
     return q.state in (GuardState.LIVE, GuardState.FREE) and in_time
 
 
-def decide(q: GuardQuestion) -> GuardDecision:
-    """Same inputs, same answer as the kernel."""
+def decide(q: GuardInput) -> GuardDecision:
+    """Return the decision that the kernel makes for the same inputs."""
     if q.in_mount and q.refused:
         return GuardDecision.REFUSE
     if not q.claim or q.state is GuardState.UNGUARDED:
@@ -71,7 +72,7 @@ def decide(q: GuardQuestion) -> GuardDecision:
     if q.reopen and _may_reopen(q):
         return GuardDecision.PASS
     admitted = not q.pool or GuardFlag.POOL in q.guard_flags
-    if live(q.state, q.guard_flags, q.now_ns, q.deadline_ns) and covers(q.guard_flags, q.cluster) and admitted:
+    if is_lease_live(q.state, q.guard_flags, q.now_ns, q.deadline_ns) and covers(q.guard_flags, q.cluster) and admitted:
         return GuardDecision.PASS
     if q.in_mount and q.asked and q.reader and GuardFlag.READER in q.guard_flags:
         return GuardDecision.PASS
@@ -83,11 +84,11 @@ def decide(q: GuardQuestion) -> GuardDecision:
     return GuardDecision.WOULD_REFUSE if GuardFlag.AUDIT in q.guard_flags else GuardDecision.REFUSE
 
 
-def short_name(name: bytes) -> int:
-    """The name as one number, or 0 if it is too long for that."""
+def pack_short_name(name: bytes) -> int:
+    """Pack a filesystem type's name into one number; return 0 if it is too long."""
     return int.from_bytes(name, "little") if len(name) < 8 else 0
 
 
 def short_slot(name: int) -> int:
-    """Where the table ``short_types`` has a name."""
+    """Return the index of a packed name in the table ``short_types``."""
     return (name * 0x9E3779B97F4A7C15 & 0xFFFFFFFFFFFFFFFF) >> 54

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The ring buffer: what happened in the kernel, in order, on the daemon's loop.
+"""Delivers the kernel's events from the ring buffer, in order, on the daemon's loop.
 
 An event only wakes somebody; the truth is in the tables. So a lost event costs time, never safety.
 """
@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from enforcer.kernel import abi
-from enforcer.kernel.libbpf import library, on_ring_record
+from enforcer.kernel.libbpf import library, wrap_ring_callback
 from enforcer.model.disks.resource import DevNum
 
-AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
+BATCH_SIZE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
 RING_BYTES = 1 << 20  # bpf/maps.h
 
 _KNOWN_FLAGS = sum(abi.EventFlag)
@@ -60,9 +60,9 @@ class KernelEvent:
 
 def decode(data: bytes) -> KernelEvent | None:
     """Read one record; None if it is too short or of a kind that this version does not know."""
-    if len(data) < C.sizeof(abi.Event):
+    if len(data) < C.sizeof(abi.RawEvent):
         return None
-    raw = abi.Event.from_buffer_copy(data)
+    raw = abi.RawEvent.from_buffer_copy(data)
     try:
         kind = abi.EventKind(raw.kind)
     except ValueError:
@@ -85,17 +85,17 @@ def decode(data: bytes) -> KernelEvent | None:
         abi.c_text(raw.comm),
         abi.c_text(raw.fstype),
         raw.object,
-        *_of_mount(kind, data),
+        *_decode_mount_details(kind, data),
     )
 
 
-def _of_mount(kind: abi.EventKind, data: bytes) -> tuple[bytes, PassedMount | None]:
-    """The source, and all else that follows the event in its record."""
-    if kind is abi.EventKind.NO_DEVICE and len(data) >= C.sizeof(abi.Missing):
-        return abi.c_text(abi.Missing.from_buffer_copy(data).source), None
-    if kind is not abi.EventKind.PASSED or len(data) < C.sizeof(abi.Passed):
+def _decode_mount_details(kind: abi.EventKind, data: bytes) -> tuple[bytes, PassedMount | None]:
+    """Decode the source and all else that follows the event in its record."""
+    if kind is abi.EventKind.NO_DEVICE and len(data) >= C.sizeof(abi.MissingDeviceEvent):
+        return abi.c_text(abi.MissingDeviceEvent.from_buffer_copy(data).source), None
+    if kind is not abi.EventKind.PASSED or len(data) < C.sizeof(abi.PassedMountEvent):
         return b"", None
-    raw = abi.Passed.from_buffer_copy(data)
+    raw = abi.PassedMountEvent.from_buffer_copy(data)
     names = list(takewhile(bool, bytes(raw.cgroup).split(b"\0")))
     cgroup = b"/" + b"/".join(reversed(names))
     passed = PassedMount(abi.c_text(raw.target), cgroup, abi.c_text(raw.exe), raw.exe_ino, raw.exe_bytes)
@@ -107,30 +107,32 @@ class EventStream:
 
     def __init__(self, descriptor: int) -> None:
         """Raises KernelError."""
-        self.unknown = self._left = 0
-        self._handle: Callable[[KernelEvent], None] | None = None
-        self._callback = on_ring_record(self._receive)  # must outlive the ring buffer
-        self._ring = library().pointer("ring_buffer__new", descriptor, self._callback, None, None, what="ring buffer")
-        self._epoll = library().check("ring_buffer__epoll_fd", self._ring, what="ring buffer")
+        self.unknown_count = self._batch_left = 0
+        self._handler: Callable[[KernelEvent], None] | None = None
+        self._callback = wrap_ring_callback(self._receive)  # must outlive the ring buffer
+        self._ring = library().call_pointer(
+            "ring_buffer__new", descriptor, self._callback, None, None, what="ring buffer"
+        )
+        self._epoll = library().call_checked("ring_buffer__epoll_fd", self._ring, what="ring buffer")
 
     async def start(self, handle: Callable[[KernelEvent], None]) -> None:
         """Hand each event to ``handle``, on the running loop; what happened before is delivered first."""
-        self._handle = handle
+        self._handler = handle
         asyncio.get_running_loop().add_reader(self._epoll, self.drain)
         await self.catch_up()
 
     async def catch_up(self) -> None:
-        """Deliver all events that are there. Those of a local disk's mount wake nobody."""
-        for _ in range(RING_BYTES // C.sizeof(abi.Event) // AT_ONCE):
+        """Deliver all pending events. Those of a local disk's mount cause no wake-up."""
+        for _ in range(RING_BYTES // C.sizeof(abi.RawEvent) // BATCH_SIZE):
             if self.drain():
                 break
             await asyncio.sleep(0)
 
     def drain(self) -> bool:
         """Deliver some events. True if there are no more."""
-        self._left = AT_ONCE
+        self._batch_left = BATCH_SIZE
         library().call("ring_buffer__consume", self._ring)
-        return self._left > 0
+        return self._batch_left > 0
 
     def close(self) -> None:
         """Detach from the loop and free the ring buffer."""
@@ -138,10 +140,10 @@ class EventStream:
         library().call("ring_buffer__free", self._ring)
 
     def _receive(self, data: bytes) -> bool:
-        self._left -= 1
+        self._batch_left -= 1
         event = decode(data)
         if event is None:
-            self.unknown += 1
-        elif self._handle is not None:
-            self._handle(event)
-        return self._left > 0
+            self.unknown_count += 1
+        elif self._handler is not None:
+            self._handler(event)
+        return self._batch_left > 0

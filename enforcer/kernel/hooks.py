@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which programs of the object are attached on a kernel, and in which order.
+"""Chooses the programs to attach on a kernel, and their order.
 
 Kernels differ in their hooks. A patch series of 2026 ("lsm: Replace security_sb_mount with granular mount hooks") puts
 one hook for each mount operation in place of ``sb_mount`` and ``move_mount``. The object has programs for both
@@ -33,8 +33,8 @@ class Hook:
 
 
 @dataclass(frozen=True, slots=True)
-class Function:
-    """What the BTF says of a function."""
+class KernelFunction:
+    """A kernel function as the BTF describes it."""
 
     id: int
     arguments: int
@@ -76,52 +76,54 @@ DUTIES: dict[str, tuple[Hook, ...]] = {
 }
 OPTIONAL = ("commands through io_uring",)  # a kernel that is built without io_uring has no such hook, and needs none
 HOOKS = tuple(hook for choices in DUTIES.values() for hook in choices)
-RUN_BY_US = ("take_over_count", "unlock")  # programs without a hook
+HOOKLESS_PROGRAMS = ("take_over_count", "unlock")  # programs without a hook
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """What to attach, in order. ``missing`` names each duty that the kernel has no hook for."""
+class AttachPlan:
+    """The hooks to attach, in order. ``missing`` names each duty for which the kernel has no hook."""
 
     attach: tuple[Hook, ...]
     missing: tuple[str, ...]
 
 
-def plan(btf: Path = BTF) -> Plan:
-    """The plan for the kernel that this file describes."""
-    there = functions(btf)
+def plan(btf: Path = BTF) -> AttachPlan:
+    """Return the plan for the kernel that this BTF file describes."""
+    available = functions(btf)
     attach, missing = list[Hook](), list[str]()
     for duty, choices in DUTIES.items():
-        if fitting := [hook for hook in choices if _fits(hook, there)]:
-            attach.append(fitting[0])
+        if supported := [hook for hook in choices if _is_supported(hook, available)]:
+            attach.append(supported[0])
         elif duty not in OPTIONAL:
             missing.append(f"{' or '.join(hook.function.removeprefix(LSM) for hook in choices)} (for {duty})")
-    return Plan(tuple(attach), tuple(missing))
+    return AttachPlan(tuple(attach), tuple(missing))
 
 
-def _fits(hook: Hook, there: Mapping[str, Function]) -> bool:
-    return not hook.function or (hook.function in there and hook.arguments in (0, there[hook.function].arguments))
+def _is_supported(hook: Hook, available: Mapping[str, KernelFunction]) -> bool:
+    return not hook.function or (
+        hook.function in available and hook.arguments in (0, available[hook.function].arguments)
+    )
 
 
-def functions(btf: Path = BTF) -> dict[str, Function]:
-    """The hooks and kfuncs of ours that a kernel has; none if its BTF cannot be read."""
+def functions(btf: Path = BTF) -> dict[str, KernelFunction]:
+    """Return those of our hooks and kfuncs that a kernel has; none if its BTF is unreadable."""
     return _functions(btf)  # a cache would take a call without the argument for another one
 
 
 @cache
-def _functions(btf: Path) -> dict[str, Function]:
+def _functions(btf: Path) -> dict[str, KernelFunction]:
     lib = library()
     parsed = lib.call("btf__parse", os.fsencode(btf), None)
     if not parsed:
         return {}
 
     def fields(number: int) -> list[int]:
-        """name_off, info and type of struct btf_type (include/uapi/linux/btf.h)."""
+        """Read name_off, info and type of struct btf_type (include/uapi/linux/btf.h)."""
         return list((C.c_uint32 * 3).from_address(lib.call("btf__type_by_id", parsed, number)))
 
     try:
         names = {*KFUNCS, *(hook.function for hook in HOOKS if hook.function)}
         found = {name: lib.call("btf__find_by_name_kind", parsed, name.encode(), _BTF_KIND_FUNC) for name in names}
-        return {name: Function(at, fields(fields(at)[2])[1] & 0xFFFF) for name, at in found.items() if at >= 0}
+        return {name: KernelFunction(at, fields(fields(at)[2])[1] & 0xFFFF) for name, at in found.items() if at >= 0}
     finally:
         lib.call("btf__free", parsed)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Callers that go on waiting for their verdict although FUSE reports an interrupt.
+"""Decides which callers keep waiting for their verdict after FUSE reports an interrupt.
 
 The kernel restarts an interrupted open(2), but not an open of io_uring. And the ring's own task work counts as a signal
 there, so an open that is linked behind another request would always fail. Such a wait ends early only for a task that
@@ -12,7 +12,7 @@ import signal
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import KernelError
-from enforcer.kernel.tables import Table
+from enforcer.kernel.tables import BpfTable
 from enforcer.linux.files.small_file import content
 from enforcer.linux.processes import process
 
@@ -22,17 +22,25 @@ _STOPS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 _NOT_FATAL = sum(1 << (number - 1) for number in (*_IGNORED, *_STOPS))
 
 
-def must_wait(asks: Table[abi.Ask], tid: int) -> bool:
-    """Tell whether this thread is alive, and waits in an open that the kernel would not restart."""
+def must_wait(asks: BpfTable[abi.Ask], tid: int) -> bool:
+    """Return True if the thread is alive and waits in an open that the kernel would not restart."""
     try:
         ask = asks.get(tid)
-        return ask is not None and ask.op == abi.Op.FILE_OPEN and ask.syscall_nr in _NOT_RESTARTED and not _killed(tid)
+        return (
+            ask is not None
+            and ask.op == abi.Op.FILE_OPEN
+            and ask.syscall_nr in _NOT_RESTARTED
+            and not _has_fatal_signal(tid)
+        )
     except (KernelError, OSError, ValueError):
         return False
 
 
-def _killed(tid: int) -> bool:
-    """Tell whether a pending signal will end the task. Not each one becomes SIGKILL (complete_signal(), signal.c)."""
+def _has_fatal_signal(tid: int) -> bool:
+    """Return True if a pending signal will end the task.
+
+    Not every such signal becomes SIGKILL (complete_signal(), signal.c).
+    """
     status = content(f"{process.PROC}/{tid}/status")
     own, shared, blocked, ignored, caught = (
         int(process.status_field(status, name), 16) for name in (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")

@@ -18,7 +18,7 @@ from typing import Any
 from enforcer.linux import distribution
 from enforcer.util.errors import EnforcerError, PrerequisiteMissing
 
-_SEARCH = (
+_SEARCH_PATHS = (
     f"{sys.base_prefix}/lib/carried/libbpf.so.1",  # a tree of the Helm chart, whose glibc may not fit the host's
     "/lib/x86_64-linux-gnu/libbpf.so.1",
     "/usr/lib/x86_64-linux-gnu/libbpf.so.1",
@@ -32,7 +32,7 @@ _PRINT = C.CFUNCTYPE(C.c_int, C.c_int, C.c_char_p, C.c_void_p)
 _DEBUG = 2  # enum libbpf_print_level
 
 _P, _S, _I, _U32, _U64 = C.c_void_p, C.c_char_p, C.c_int, C.c_uint32, C.c_uint64
-_TABLE: dict[str, tuple[Any, list[Any]]] = {
+_SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
     "bpf_object__open_file": (_P, [_S, _P]),
     "bpf_object__load": (_I, [_P]),
     "bpf_object__close": (None, [_P]),
@@ -73,7 +73,7 @@ _TABLE: dict[str, tuple[Any, list[Any]]] = {
 
 
 class KernelError(EnforcerError):
-    """A bpf(2) or libbpf call failed; ``log`` holds libbpf's own words, the verifier's among them."""
+    """A bpf(2) or libbpf call failed. ``log`` holds the output of libbpf and the verifier."""
 
     def __init__(self, message: str, *, errno: int = 0, hint: str = "", log: str = "") -> None:
         text = f"{message}: {os.strerror(errno)}" if errno else message
@@ -82,34 +82,34 @@ class KernelError(EnforcerError):
         self.log = log
 
 
-class Library:
+class Libbpf:
     """The loaded library. One per process; get it from :func:`library`."""
 
     def __init__(self, handle: C.CDLL) -> None:
         self._handle = handle
-        self._lines: list[str] = []
-        for name, (result, arguments) in _TABLE.items():
+        self._log_lines: list[str] = []
+        for name, (result, arguments) in _SIGNATURES.items():
             function = getattr(handle, name)
             function.restype, function.argtypes = result, arguments
         libc = C.CDLL(None)
         libc.vasprintf.argtypes = [_P, _S, _P]
 
-        def keep(level: int, fmt: bytes, arguments: int) -> int:
+        def record_log(level: int, fmt: bytes, arguments: int) -> int:
             if level >= _DEBUG:  # thousands of lines at each load
                 return 0
             message = _P()  # of any length: the verifier gives its reason at the end of its log
             if libc.vasprintf(C.byref(message), fmt, arguments) >= 0:
-                self._lines.append(C.string_at(message).decode("utf-8", "replace"))
+                self._log_lines.append(C.string_at(message).decode("utf-8", "replace"))
                 libc.free(message)
-                del self._lines[:-400]
+                del self._log_lines[:-400]
             return 0
 
-        self._keep = _PRINT(keep)  # must outlive the library
-        handle.libbpf_set_print(self._keep)
+        self._log_callback = _PRINT(record_log)  # must outlive the library
+        handle.libbpf_set_print(self._log_callback)
 
     def take_log(self) -> str:
-        """What libbpf said since the last call (the verifier's log on a failed load)."""
-        text, self._lines = "".join(self._lines), []
+        """Return and clear libbpf's output, which has the verifier's log after a failed load."""
+        text, self._log_lines = "".join(self._log_lines), []
         return text
 
     def call(self, name: str, *arguments: Any) -> Any:
@@ -117,22 +117,25 @@ class Library:
         C.set_errno(0)
         return getattr(self._handle, name)(*arguments)
 
-    def pointer(self, name: str, *arguments: Any, what: str, hint: str = "") -> int:
+    def call_pointer(self, name: str, *arguments: Any, what: str, hint: str = "") -> int:
         """Call a function that returns a pointer. Raises KernelError if it is NULL."""
         result = self.call(name, *arguments)
         if not result:
             raise KernelError(what, errno=C.get_errno(), hint=hint, log=self.take_log())
         return int(result)
 
-    def check(self, name: str, *arguments: Any, what: str, hint: str = "") -> int:
+    def call_checked(self, name: str, *arguments: Any, what: str, hint: str = "") -> int:
         """Call a function that returns a negative errno on failure. Raises KernelError."""
         result = int(self.call(name, *arguments))
         if result < 0:
             raise KernelError(what, errno=C.get_errno() or -result, hint=hint, log=self.take_log())
         return result
 
-    def each(self, name: str, obj: int) -> list[int]:
-        """All programs or maps of an object (``bpf_object__next_program`` or ``bpf_object__next_map``)."""
+    def list_items(self, name: str, obj: int) -> list[int]:
+        """List all programs or maps of an object.
+
+        ``name`` is ``bpf_object__next_program`` or ``bpf_object__next_map``.
+        """
         found: list[int] = []
         item = self.call(name, obj, None)
         while item:
@@ -142,25 +145,30 @@ class Library:
 
 
 @cache
-def library() -> Library:
+def library() -> Libbpf:
     """Load libbpf.so.1 from fixed places. Raises PrerequisiteMissing.
 
     ``ctypes.util.find_library`` is not used: it may run a compiler found in $PATH, as root.
     """
-    for path in _SEARCH:
+    for path in _SEARCH_PATHS:
         try:
-            return Library(C.CDLL(path, use_errno=True))
+            return Libbpf(C.CDLL(path, use_errno=True))
         except OSError:
             continue
         except AttributeError as missing:
             raise PrerequisiteMissing(f"{path} is too old: {missing}", hint="install libbpf 1.1 or newer") from missing
-    raise PrerequisiteMissing("libbpf.so.1 is not installed", hint=distribution.install("libbpf1"))
+    raise PrerequisiteMissing("libbpf.so.1 is not installed", hint=distribution.install_command("libbpf1"))
 
 
 def id_of(descriptor: int) -> int:
-    """The id of a table, program or link: the second field of its struct bpf_*_info. Raises KernelError."""
+    """Return the id of a table, program or link.
+
+    It is the second field of its struct bpf_*_info. Raises KernelError.
+    """
     info = (C.c_uint32 * 2)()
-    library().check("bpf_obj_get_info_by_fd", descriptor, info, C.byref(_U32(C.sizeof(info))), what="object info")
+    library().call_checked(
+        "bpf_obj_get_info_by_fd", descriptor, info, C.byref(_U32(C.sizeof(info))), what="object info"
+    )
     return int(info[1])
 
 
@@ -178,11 +186,11 @@ class _RunOptions(C.Structure):
 def run_program(descriptor: int, argument: C.Structure | C.c_uint32) -> int:
     """Run a program of the type ``syscall``, and return its result. Raises KernelError."""
     options = _RunOptions(sz=C.sizeof(_RunOptions), ctx_in=C.addressof(argument), ctx_size_in=C.sizeof(argument))
-    library().check("bpf_prog_test_run_opts", descriptor, C.byref(options), what="cannot run a kernel program")
+    library().call_checked("bpf_prog_test_run_opts", descriptor, C.byref(options), what="cannot run a kernel program")
     return int(options.retval)
 
 
-def on_ring_record(handle: Callable[[bytes], bool]) -> Any:
+def wrap_ring_callback(handle: Callable[[bytes], bool]) -> Any:
     """Wrap ``handle`` as a ring buffer callback: the record is copied, and no exception crosses into C.
 
     If it returns False, ``ring_buffer__consume`` ends after this record.

@@ -18,8 +18,11 @@ _VERIFIER_LOG = re.compile(r"prog '(\w+)': -- BEGIN PROG LOAD LOG --\n(.*?)-- EN
 _STATISTICS = ("processed ", "verification time ", "stack depth ")  # they follow the verifier's reason
 
 
-def reason(log: str) -> str:
-    """One line that names the field, kfunc or hook that the kernel lacks, or else quotes its verifier; or ""."""
+def find_reason(log: str) -> str:
+    """Return one line on why the load failed, or "".
+
+    It names the field, kfunc or hook that the kernel lacks, or else quotes the verifier.
+    """
     for pattern, sentence in _REASONS:
         if found := re.search(pattern, log, re.MULTILINE):
             return found.expand(sentence)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What enforcement stands on, one sentence and one remedy each: printed by ``enforcer doctor`` on any machine, and
-checked before anything is loaded. Features are probed, kernel versions are not compared.
+"""Checks the prerequisites of enforcement. Each has one sentence and one remedy.
+
+``enforcer doctor`` prints them on any machine, and they are checked before anything is loaded. Features are probed;
+kernel versions are not compared.
 """
 
 from __future__ import annotations
@@ -22,12 +24,14 @@ _HOST_NAMESPACES = {
     "user": (0xEFFFFFFD, "has no rights over the host"),
     "pid": (0xEFFFFFFC, "cannot see the host's processes"),
 }
-_ON_HOST = "run enforcerd on the host"
+_RUN_ON_HOST_HINT = "run enforcerd on the host"
 
 
 @dataclass(frozen=True, slots=True)
 class Prerequisite:
-    """One thing that must hold. ``privilege`` marks those that are about the caller, not the machine.
+    """One condition for enforcement.
+
+    ``privilege`` marks those that concern the caller, not the machine.
 
     ``commands`` carry the remedy out in a shell of root.
     """
@@ -40,16 +44,16 @@ class Prerequisite:
     commands: tuple[str, ...] = ()
 
 
-def _text(path: str) -> str:
+def _read_text(path: str) -> str:
     try:
         return Path(path).read_bytes().decode("utf-8", "replace").strip()
     except OSError:
         return ""
 
 
-def _privileges() -> Prerequisite:
+def _check_privileges() -> Prerequisite:
     held = 0
-    for line in _text("/proc/self/status").split("\n"):
+    for line in _read_text("/proc/self/status").split("\n"):
         if line.startswith("CapEff:"):
             held = int(line.split()[1], 16)
     missing = [name for name, bit in _CAPABILITIES.items() if not held >> bit & 1]
@@ -62,14 +66,14 @@ def _privileges() -> Prerequisite:
     )
 
 
-def _foreign_namespaces() -> list[Prerequisite]:
+def _check_namespaces() -> list[Prerequisite]:
     """Name the namespaces of this process in which a daemon would misjudge the host."""
     harms = {}
     for kind, (number, harm) in _HOST_NAMESPACES.items():
         with contextlib.suppress(FileNotFoundError):  # the kernel has no such namespaces
             if Path(f"/proc/self/ns/{kind}").readlink().name != f"{kind}:[{number}]":
                 harms[kind] = harm
-    offsets = map(str.split, _text("/proc/self/timens_offsets").splitlines())
+    offsets = map(str.split, _read_text("/proc/self/timens_offsets").splitlines())
     if any(clock == "boottime" and offset != ["0", "0"] for clock, *offset in offsets):
         harms["time"] = "its clock differs from that of the kernel's deadlines"
     return [
@@ -77,18 +81,23 @@ def _foreign_namespaces() -> list[Prerequisite]:
             f"{kind} namespace",
             False,
             f"this process is not in the host's {kind} namespace, and {harm}",
-            f"{_ON_HOST}, or give its container the host's {kind} namespace",
+            f"{_RUN_ON_HOST_HINT}, or give its container the host's {kind} namespace",
         )
         for kind, harm in harms.items()
     ]
 
 
-def _cgroup() -> Prerequisite:
-    """Check the place of the guard. It sees only the processes of that control group, and of those below."""
+def _check_cgroup() -> Prerequisite:
+    """Check the control group to which the guard is attached.
+
+    The guard sees only the processes of that group, and of those below.
+    """
     root = program.CGROUP_ROOT
     if (root / "cgroup.type").exists():  # every group has it but the true root (admin-guide/cgroup-v2.rst)
         sentence = f"{root} is not the host's root control group, so processes outside it would not be guarded"
-        return Prerequisite("cgroup2", False, sentence, f"{_ON_HOST}, or bind the host's {root} into its container")
+        return Prerequisite(
+            "cgroup2", False, sentence, f"{_RUN_ON_HOST_HINT}, or bind the host's {root} into its container"
+        )
     remedy = f"mount -t cgroup2 none {root}"
     if (root / "cgroup.controllers").exists():
         return Prerequisite("cgroup2", True, f"{root} is the unified hierarchy", remedy)
@@ -97,9 +106,9 @@ def _cgroup() -> Prerequisite:
     return Prerequisite("cgroup2", False, f"{root} is not a cgroup2 mount", remedy)
 
 
-def _lsm() -> Prerequisite:
+def _check_lsm() -> Prerequisite:
     """Check that bpf is an active security module. The remedy is for this machine's boot loader."""
-    active = _text("/sys/kernel/security/lsm")
+    active = _read_text("/sys/kernel/security/lsm")
     if not active and not os.path.ismount("/sys/kernel/security"):
         return Prerequisite(
             "bpf in the LSM list",
@@ -112,29 +121,31 @@ def _lsm() -> Prerequisite:
         return Prerequisite(name, True, sentence)
     if not active:  # a list with bpf alone would switch the others off
         return Prerequisite(name, False, "the list of security modules cannot be read", "run it as root on the host")
-    change = boot_loader.change(active, Path("/"))
+    change = boot_loader.plan_change(active, Path("/"))
     return Prerequisite(name, False, sentence, change.remedy, commands=change.commands)
 
 
-def _tracing() -> Prerequisite:
-    on = _text("/proc/sys/kernel/ftrace_enabled") != "0"
+def _check_tracing() -> Prerequisite:
+    on = _read_text("/proc/sys/kernel/ftrace_enabled") != "0"
     sentence = "it is not switched off" if on else "ftrace is switched off, so the kernel would not call the programs"
     return Prerequisite("ftrace", on, sentence, "sysctl kernel.ftrace_enabled=1")
 
 
-def _newer_kernel() -> str:
-    return f"boot Linux 6.12 or newer ({distribution.read(Path('/')).newer_kernel()})"
+def _newer_kernel_hint() -> str:
+    return f"boot Linux 6.12 or newer ({distribution.read(Path('/')).newer_kernel_hint()})"
 
 
-def _functions() -> list[Prerequisite]:
+def _check_kernel_functions() -> list[Prerequisite]:
     if not os.access(hooks.BTF, os.R_OK):
         return [
             Prerequisite("BTF", False, f"{hooks.BTF} is not there", "boot a kernel built with CONFIG_DEBUG_INFO_BTF")
         ]
-    there, unhooked = hooks.functions(), hooks.plan().missing
-    kfuncs = [name for name in hooks.KFUNCS if name not in there]
-    traced = sorted({hook.function for hook in hooks.HOOKS if not hook.function.startswith(hooks.LSM)} - {"", *there})
-    remedy = _newer_kernel()
+    available, unhooked = hooks.functions(), hooks.plan().missing
+    kfuncs = [name for name in hooks.KFUNCS if name not in available]
+    traced = sorted(
+        {hook.function for hook in hooks.HOOKS if not hook.function.startswith(hooks.LSM)} - {"", *available}
+    )
+    remedy = _newer_kernel_hint()
     return [
         Prerequisite("BTF", True, "the kernel describes its types"),
         Prerequisite(
@@ -188,8 +199,8 @@ class _LoadAttr(C.Structure):
 _BPF_PROG_LOAD, _TYPE_LSM, _ATTACH_LSM_MAC, _SYS_BPF = 5, 29, 27, {"x86_64": 321, "aarch64": 280}
 
 
-def _can_load() -> Prerequisite:
-    """Load (not attach) a program of two instructions on a hook: the kernel's own word on whether it may be done."""
+def _check_can_load() -> Prerequisite:
+    """Ask the kernel to load, but not attach, an LSM program of two instructions."""
     name = "LSM programs can be loaded"
     hook = hooks.functions().get(_HOOK)
     if hook is None:
@@ -216,12 +227,15 @@ def _can_load() -> Prerequisite:
 
 
 def check() -> list[Prerequisite]:
-    """Everything, in the order in which it should be mended. Raises PrerequisiteMissing without libbpf.so.1."""
-    lockdown = _text("/sys/kernel/security/lockdown")
-    found = [_privileges(), *_foreign_namespaces(), *_functions()]
+    """Check all prerequisites, in the order in which they should be fixed.
+
+    Raises PrerequisiteMissing without libbpf.so.1.
+    """
+    lockdown = _read_text("/sys/kernel/security/lockdown")
+    found = [_check_privileges(), *_check_namespaces(), *_check_kernel_functions()]
     if all(p.ok for p in found):  # without these its answer would be about them
-        found.append(_can_load())
-    found += [_lsm(), _tracing()]
+        found.append(_check_can_load())
+    found += [_check_lsm(), _check_tracing()]
     found.append(
         Prerequisite(
             "lockdown",
@@ -230,7 +244,7 @@ def check() -> list[Prerequisite]:
             "boot without lockdown=confidentiality: it hides kernel memory from BPF programs",
         )
     )
-    found.append(_cgroup())
+    found.append(_check_cgroup())
     found.append(
         Prerequisite(
             "fuse",
@@ -239,13 +253,13 @@ def check() -> list[Prerequisite]:
             "modprobe fuse",
         )
     )
-    bpffs = _text("/proc/self/mounts")
-    there = any(line.split(" ")[1:3] == ["/sys/fs/bpf", "bpf"] for line in bpffs.split("\n"))
+    bpffs = _read_text("/proc/self/mounts")
+    is_mounted = any(line.split(" ")[1:3] == ["/sys/fs/bpf", "bpf"] for line in bpffs.split("\n"))
     found.append(
         Prerequisite(
             "bpffs",
-            there,
-            "/sys/fs/bpf is mounted" if there else "/sys/fs/bpf is not a bpf file system",
+            is_mounted,
+            "/sys/fs/bpf is mounted" if is_mounted else "/sys/fs/bpf is not a bpf file system",
             "mount -t bpf bpf /sys/fs/bpf",
         )
     )
@@ -262,14 +276,24 @@ def check() -> list[Prerequisite]:
 
 
 def needing_reboot() -> list[Prerequisite]:
-    """The missing things that only another boot brings. It loads nothing. Raises PrerequisiteMissing."""
-    if not _text("/sys/kernel/security/lsm"):  # a container, or an image that is being built
+    """Return the unmet prerequisites that need a reboot.
+
+    It loads nothing. Raises PrerequisiteMissing.
+    """
+    if not _read_text("/sys/kernel/security/lsm"):  # a container, or an image that is being built
         return []
-    return [item for item in (*_functions(), _lsm()) if not item.ok and item.name not in ("traced functions", "hooks")]
+    return [
+        item
+        for item in (*_check_kernel_functions(), _check_lsm())
+        if not item.ok and item.name not in ("traced functions", "hooks")
+    ]
 
 
 def require() -> None:
-    """Raise for the first thing that is missing: PermissionRefused for privileges, PrerequisiteMissing for the rest."""
+    """Raise for the first unmet prerequisite.
+
+    The error is PermissionRefused for privileges, and PrerequisiteMissing for the rest.
+    """
     for item in check():
         if not item.ok:
             error: type[EnforcerError] = PermissionRefused if item.privilege else PrerequisiteMissing

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The pinned tables by name, typed. Each is read and written whole: one element, one bpf(2) call."""
+"""Typed access to the pinned tables, by name. Each element is read or written by one bpf(2)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from enforcer.kernel import abi
-from enforcer.kernel.decide import short_name, short_slot
+from enforcer.kernel.decide import pack_short_name, short_slot
 from enforcer.kernel.libbpf import KernelError, library
 from enforcer.linux.processes import process
 from enforcer.model.disks.resource import DevNum
@@ -20,7 +20,7 @@ from enforcer.model.disks.resource import DevNum
 T = TypeVar("T", bound=C.Structure)
 
 
-class Table(Generic[T]):
+class BpfTable(Generic[T]):
     """A table with a fixed-size integer or byte key and a structure as value."""
 
     def __init__(self, descriptor: int, value: type[T], name: str, key_bytes: int = 4) -> None:
@@ -30,7 +30,7 @@ class Table(Generic[T]):
         return key if isinstance(key, bytes) else key.to_bytes(self._key_bytes, "little")
 
     def get(self, key: int | bytes) -> T | None:
-        """The element, or None. Raises KernelError."""
+        """Return the element, or None. Raises KernelError."""
         value = self._value()
         result = library().call("bpf_map_lookup_elem", self._fd, self._key(key), C.byref(value))
         if result == 0:
@@ -41,7 +41,7 @@ class Table(Generic[T]):
 
     def put(self, key: int | bytes, value: T) -> None:
         """Write the element. Raises KernelError (E2BIG: the table is full)."""
-        library().check(
+        library().call_checked(
             "bpf_map_update_elem",
             self._fd,
             self._key(key),
@@ -54,27 +54,27 @@ class Table(Generic[T]):
         """Remove the element; False if it was not there."""
         return bool(library().call("bpf_map_delete_elem", self._fd, self._key(key)) == 0)
 
-    def each_key(self) -> Iterator[bytes]:
-        """All keys at about this moment; a table that changes meanwhile may yield a key twice or miss a new one."""
+    def iter_keys(self) -> Iterator[bytes]:
+        """Yield all keys. If the table changes meanwhile, a key may repeat or a new one be missed."""
         key, following = None, C.create_string_buffer(self._key_bytes)
         while library().call("bpf_map_get_next_key", self._fd, key, following) == 0:
             key = following.raw
             yield key
 
 
-class Number(C.Structure):
+class U32Value(C.Structure):
     """A value of 32 bits."""
 
     _fields_ = (("value", C.c_uint32),)
 
 
-class Present(C.Structure):
-    """The value in a table whose keys say everything."""
+class EmptyValue(C.Structure):
+    """The value in a table in which only the keys matter."""
 
     _fields_ = (("nothing", C.c_uint32),)
 
 
-class _Name(C.Structure):
+class _ShortName(C.Structure):
     _fields_ = (("number", C.c_uint64),)
 
 
@@ -82,79 +82,86 @@ class Tables:
     """The tables of the object that user space reads or writes, from descriptors by name."""
 
     def __init__(self, maps: dict[str, int]) -> None:
-        self.config = Table(maps["config"], abi.Config, "config")
-        self.selves = Table(maps["selves"], abi.Self, "selves")
-        self.stats = Table(maps["stats"], abi.Stats, "stats")
-        self.deadline = Table(maps["deadline"], abi.Deadline, "deadline")
-        self.guard = Table(maps["guard"], abi.Guard, "guard")
-        self.ledger = Table(maps["ledger"], abi.Ledger, "ledger")
+        self.config = BpfTable(maps["config"], abi.GateConfig, "config")
+        self.selves = BpfTable(maps["selves"], abi.OwnProcessEntry, "selves")
+        self.stats = BpfTable(maps["stats"], abi.GateStats, "stats")
+        self.deadline = BpfTable(maps["deadline"], abi.DeadlineEntry, "deadline")
+        self.guard = BpfTable(maps["guard"], abi.GuardTableEntry, "guard")
+        self.ledger = BpfTable(maps["ledger"], abi.LedgerEntry, "ledger")
         # not among the tables of ABI 8, which a newer keeper may find; it does not read this one
-        self.closes = Table(maps.get("closes", -1), abi.Close, "closes")
-        self.unwritten = Table(maps.get("unwritten", -1), Present, "unwritten")  # nor this one
-        self.readers = Table(maps.get("readers", -1), abi.Reader, "readers")  # since ABI 13; the keeper only lists it
-        self.changes = Table(maps.get("changes", -1), abi.Changes, "changes")  # these three since ABI 14
-        self.locals = Table(maps.get("locals", -1), abi.Local, "locals")
-        self.local_names = Table(maps.get("local_names", -1), Number, "local_names", abi.SOURCE_BYTES)
-        self.writers = Table(maps.get("writers", -1), abi.Writers, "writers")  # only enforcerd reads it
-        self.uses = Table(maps["uses"], abi.Use, "uses", 8)
-        self.supers = Table(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
-        self.fstypes = Table(maps["fstypes"], Number, "fstypes", abi.FSTYPE_BYTES)
-        self.short_types = Table(maps.get("short_types", -1), _Name, "short_types")  # the same is true for this one
-        self.tasks = Table(maps["tasks"], abi.Task, "tasks")
-        self.params = Table(maps["params"], abi.Params, "params", 8)
-        self.asks = Table(maps["asks"], abi.Ask, "asks")
+        self.closes = BpfTable(maps.get("closes", -1), abi.Close, "closes")
+        self.unwritten = BpfTable(maps.get("unwritten", -1), EmptyValue, "unwritten")  # nor this one
+        # Since ABI 13; the keeper only lists it.
+        self.readers = BpfTable(maps.get("readers", -1), abi.Reader, "readers")
+        self.changes = BpfTable(maps.get("changes", -1), abi.ChangeCounts, "changes")  # these three since ABI 14
+        self.locals = BpfTable(maps.get("locals", -1), abi.LocalDiskEntry, "locals")
+        self.local_names = BpfTable(maps.get("local_names", -1), U32Value, "local_names", abi.SOURCE_BYTES)
+        self.writers = BpfTable(maps.get("writers", -1), abi.Writers, "writers")  # only enforcerd reads it
+        self.uses = BpfTable(maps["uses"], abi.UseEntry, "uses", 8)
+        self.supers = BpfTable(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
+        self.fstypes = BpfTable(maps["fstypes"], U32Value, "fstypes", abi.FSTYPE_BYTES)
+        # The same is true for this one.
+        self.short_types = BpfTable(maps.get("short_types", -1), _ShortName, "short_types")
+        self.tasks = BpfTable(maps["tasks"], abi.Task, "tasks")
+        self.params = BpfTable(maps["params"], abi.Params, "params", 8)
+        self.asks = BpfTable(maps["asks"], abi.Ask, "asks")
 
     def configure(self, **changes: int) -> None:
         """Change fields of the configuration element and leave the others."""
-        config = self.config.get(0) or abi.Config()
+        config = self.config.get(0) or abi.GateConfig()
         config.abi = abi.ABI
         for name, value in changes.items():
             setattr(config, name, value)
         self.config.put(0, config)
 
-    def introduce(self, slot: int, tgid: int) -> None:
-        """Tell the programs that process ``tgid`` is one of us. ``slot``: ``abi.DAEMON`` or one of those beside it."""
-        self.selves.put(slot, abi.Self(tgid=tgid, start_ticks=start_ticks(tgid)))
+    def register_process(self, slot: int, tgid: int) -> None:
+        """Register process ``tgid`` with the programs as one of ours.
 
-    def fstype(self, name: str, handling: abi.FsHandling | None) -> None:
+        ``slot`` is ``abi.DAEMON`` or one of the constants beside it.
+        """
+        self.selves.put(slot, abi.OwnProcessEntry(tgid=tgid, start_ticks=start_ticks(tgid)))
+
+    def set_fstype(self, name: str, handling: abi.FsHandling | None) -> None:
         """Set or remove how a filesystem type is handled before any ask."""
         text = name.encode()
         key = text[: abi.FSTYPE_BYTES - 1].ljust(abi.FSTYPE_BYTES, b"\0")
-        self._pass_at_once(short_name(text), handling is abi.FsHandling.PASS)
+        self._update_short_type(pack_short_name(text), handling is abi.FsHandling.PASS)
         if handling is None:
             self.fstypes.delete(key)
         else:
-            self.fstypes.put(key, Number(handling))
+            self.fstypes.put(key, U32Value(handling))
 
-    def _pass_at_once(self, name: int, passes: bool) -> None:
-        """Keep the table of short names in step. Of two names with one place, the later one has it."""
-        place = short_slot(name)
+    def _update_short_type(self, name: int, passes: bool) -> None:
+        """Update the table of short names. If two names share a slot, the later one gets it."""
+        slot = short_slot(name)
         if passes and name:
-            self.short_types.put(place, _Name(name))
+            self.short_types.put(slot, _ShortName(name))
             return
-        there = self.short_types.get(place)
-        if there is not None and there.number == name:
-            self.short_types.put(place, _Name(0))
+        current = self.short_types.get(slot)
+        if current is not None and current.number == name:
+            self.short_types.put(slot, _ShortName(0))
 
     def fstype_names(self) -> set[str]:
-        return {key.split(b"\0", 1)[0].decode() for key in self.fstypes.each_key()}
+        return {key.split(b"\0", 1)[0].decode() for key in self.fstypes.iter_keys()}
 
-    def opening(self, dev: DevNum) -> bool:
-        """True if some task is inside an open of the device by the kernel right now."""
+    def is_being_opened(self, dev: DevNum) -> bool:
+        """Return True if the kernel is opening the device for some task right now."""
         number = dev.to_kernel()
-        for key in self.tasks.each_key():
+        for key in self.tasks.iter_keys():
             task = self.tasks.get(key)
             if task is not None and any(o.dev == number for o in task.opens[: min(task.open_depth, abi.OPENS)]):
                 return True
         return False
 
     def devices(self) -> set[DevNum]:
-        """Every dev_t that has an entry in the guard table."""
-        return {DevNum.from_kernel(int.from_bytes(key, "little")) for key in self.guard.each_key()}
+        """Return every dev_t that has an entry in the guard table."""
+        return {DevNum.from_kernel(int.from_bytes(key, "little")) for key in self.guard.iter_keys()}
 
 
 def start_ticks(pid: int) -> int:
-    """Start of a process or thread on the boot clock in USER_HZ: field 22 of /proc/PID/stat (proc(5)).
+    """Return the start time of a process or thread, in USER_HZ on the boot clock.
+
+    It is field 22 of /proc/PID/stat (proc(5)).
 
     Raises ProcessLookupError if there is none.
     """
@@ -162,13 +169,13 @@ def start_ticks(pid: int) -> int:
 
 
 def open_pinned(pins: Path) -> Tables:
-    """The tables of a gate that another process attached (the keeper's way).
+    """Open the tables of a gate that another process has attached, as the keeper does.
 
     Their descriptors are closed when the result is dropped. Raises KernelError.
     """
     maps = {}
     for pin in sorted((pins / "maps").iterdir()):
-        maps[pin.name] = library().check("bpf_obj_get", os.fsencode(pin), what=f"cannot open {pin}")
+        maps[pin.name] = library().call_checked("bpf_obj_get", os.fsencode(pin), what=f"cannot open {pin}")
     tables = Tables(maps)
     for descriptor in maps.values():  # or the tables of each gate that was replaced would stay in the kernel's memory
         weakref.finalize(tables, os.close, descriptor)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Loads the real object for ``enforcer doctor``. The daemon does not use this: its own load is its trial."""
+"""Trial load of the real object for ``enforcer doctor``.
+
+The daemon does not use this, because its own load is its trial.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _NEEDED = ("privileges", "BTF", "kfuncs", "traced functions", "hooks", _LSM_PROG
 
 
 def check(found: Sequence[Prerequisite]) -> list[Prerequisite]:
-    """Say whether the kernel accepts the object, or which of the prerequisites in ``found`` prevents the trial."""
+    """Check that the kernel accepts the object.
+
+    If a prerequisite in ``found`` prevents the trial, the result names it.
+    """
     for item in found:
         if item.name in _NEEDED and not item.ok:
             why = "only root can load the programs" if item.privilege else item.sentence
@@ -33,7 +39,10 @@ def check(found: Sequence[Prerequisite]) -> list[Prerequisite]:
     return [Prerequisite(NAME, True, "the kernel accepts the programs; none was attached")]
 
 
-def gaps(found: Sequence[Prerequisite]) -> list[str]:
-    """Say which protection the gate would lack, if the trial in ``found`` has passed. Raises KernelError."""
+def protection_gaps(found: Sequence[Prerequisite]) -> list[str]:
+    """List the protections that the gate would lack, if the trial in ``found`` has passed.
+
+    Raises KernelError.
+    """
     passed = any(item.name == NAME and item.ok for item in found)
-    return [gap] if passed and (gap := protection.gap(program.object_path())) else []
+    return [gap] if passed and (gap := protection.describe_gap(program.object_path())) else []

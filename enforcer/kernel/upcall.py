@@ -37,21 +37,21 @@ from enforcer.linux import selinux
 from enforcer.linux.processes import process
 from enforcer.util.clock import boot_ns
 
-START_NS = 10_000_000_000
-_LOOK_NS = 20_000_000
+START_TIMEOUT_NS = 10_000_000_000
+_POLL_NS = 20_000_000
 _KILLED_POLL_S = 0.1  # FUSE sends one INTERRUPT for a request, so nothing tells of a later signal
 _MNT_FORCE, _MNT_DETACH, _MS_NOSUID, _MS_NODEV = 1, 2, 2, 4
 log = logging.getLogger(__name__)
 
 
 class UpcallServer:
-    """Serves the upcall mount in the directory ``where``, from :meth:`start` to :meth:`close`."""
+    """Serves the upcall mount in ``directory``, from :meth:`start` to :meth:`close`."""
 
-    def __init__(self, where: Path, must_wait: Callable[[int], bool]) -> None:
-        """``must_wait(tid)`` tells whether an interrupted caller is to go on waiting."""
+    def __init__(self, directory: Path, must_wait: Callable[[int], bool]) -> None:
+        """Create the server. ``must_wait(tid)`` is True if an interrupted caller must keep waiting."""
         self._must_wait = must_wait
-        self._where, self._mount = where, where / SERVED
-        self._image = anchor.image()
+        self._directory, self._mount = directory, directory / SERVED
+        self._image = anchor.build_image()
         self._waiting: dict[int, int] = {}  # the thread of each request
         self._fd = -1
         self.connection = 0  # /sys/fs/fuse/connections/N
@@ -59,23 +59,23 @@ class UpcallServer:
 
     async def start(
         self,
-        asked: Callable[[int, int], None],
-        interrupted: Callable[[int], None],
-        lost: Callable[[], None],
+        on_ask: Callable[[int, int], None],
+        on_interrupt: Callable[[int], None],
+        on_lost: Callable[[], None],
     ) -> None:
-        """Mount, serve, start the anchor. Raises KernelError or OSError.
+        """Mount, serve, and start the anchor. Raises KernelError or OSError.
 
-        ``asked(tid, unique)`` must lead to :meth:`verdict` for that unique. ``interrupted(unique)`` tells that the
-        caller has gone off to handle a signal; its request is answered already. ``lost()`` is called once if the
-        connection ends under us: nobody can be answered any more.
+        ``on_ask(tid, unique)`` must lead to :meth:`send_verdict` for that unique. ``on_interrupt(unique)`` reports that
+        the caller has left to handle a signal; its request is answered already. ``on_lost()`` is called once if the
+        connection ends unexpectedly, after which nobody can be answered.
         """
-        self._asked, self._interrupted, self._lost = asked, interrupted, lost
+        self._on_ask, self._on_interrupt, self._on_lost = on_ask, on_interrupt, on_lost
         libc = ctypes.CDLL(None, use_errno=True)
-        for place in self._where, self._mount:  # the first is where the released version mounts
+        for place in self._directory, self._mount:  # the first is where the released version mounts
             while libc.umount2(os.fsencode(place), _MNT_FORCE | _MNT_DETACH) == 0:
                 log.info("removed a dead upcall mount at %s", place)
         self._make_private()
-        labels = _labels()
+        labels = _selinux_options()
         for label in labels:
             try:
                 return await self._mount_with(f",{label}")
@@ -93,16 +93,16 @@ class UpcallServer:
         options = f"fd={self._fd},rootmode=40000,user_id=0,group_id=0,allow_other{more_options}".encode()
         if libc.mount(b"enforcer", os.fsencode(self._mount), b"fuse", _MS_NOSUID | _MS_NODEV, options):
             raise KernelError(f"cannot mount the upcall file system at {self._mount}", errno=ctypes.get_errno())
-        asyncio.get_running_loop().add_reader(self._fd, self._readable)
+        asyncio.get_running_loop().add_reader(self._fd, self._on_readable)
         await self.start_anchor()
         self.connection = os.minor((await asyncio.to_thread(os.stat, self._mount)).st_dev)
 
     def _make_private(self) -> None:
-        """The directory, and the path by which keepers of every version ask for the anchor."""
-        self._where.mkdir(parents=True, exist_ok=True)
-        self._where.chmod(0o700)
+        """Create the private directory, and the link by which all keepers find the anchor."""
+        self._directory.mkdir(parents=True, exist_ok=True)
+        self._directory.chmod(0o700)
         self._mount.mkdir(exist_ok=True)
-        anchor_path = self._where / fuse.FILE_NAME.decode()
+        anchor_path = self._directory / fuse.FILE_NAME.decode()
         if not anchor_path.is_symlink():
             anchor_path.symlink_to(f"{SERVED}/{fuse.FILE_NAME.decode()}")
 
@@ -112,15 +112,15 @@ class UpcallServer:
         seen = ""
         for _ in range(3):
             pid = anchor.start(path)
-            for _look in range(START_NS // _LOOK_NS):  # not by the clock: a busy node may keep us from running
+            for _poll in range(START_TIMEOUT_NS // _POLL_NS):  # not by the clock: a busy node may keep us from running
                 with contextlib.suppress(OSError):
                     if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):  # noqa: ASYNC222, WNOHANG
                         break  # its execve was refused
                     if str(Path(f"/proc/{pid}/exe").readlink()) == path:
                         self.anchor_pid = pid
                         return
-                await asyncio.sleep(_LOOK_NS / 1e9)
-            seen = _whereabouts(pid)
+                await asyncio.sleep(_POLL_NS / 1e9)
+            seen = _describe_process(pid)
             log.warning("the upcall anchor is not there (%s); trying again", seen)
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -128,19 +128,19 @@ class UpcallServer:
                 await asyncio.to_thread(os.waitpid, pid, 0)
         raise KernelError(f"the upcall anchor did not start ({seen})", hint=f"is {self._mount} mounted noexec?")
 
-    def identity(self) -> tuple[int, int, int]:
-        """(pid, inode, kernel dev_t) of the anchor, for the configuration table."""
+    def anchor_identity(self) -> tuple[int, int, int]:
+        """Return the anchor's pid, inode and kernel dev_t, for the configuration table."""
         device = Path(f"/proc/{self.anchor_pid}/exe").stat().st_dev
         return self.anchor_pid, fuse.FILE_NODE, os.major(device) << 20 | os.minor(device)
 
-    def verdict(self, unique: int, value: bytes) -> None:
+    def send_verdict(self, unique: int, value: bytes) -> None:
         """Answer a waiting request; one that is gone meanwhile (killed, aborted) is ignored."""
         if unique in self._waiting:
             del self._waiting[unique]
-            self._write(fuse.answer(unique, value))
+            self._write(fuse.encode_reply(unique, value))
 
-    def waiting(self) -> int:
-        """How many gates sleep right now."""
+    def waiting_count(self) -> int:
+        """Return the number of requests that wait for a verdict."""
         return len(self._waiting)
 
     def close(self) -> None:
@@ -158,7 +158,7 @@ class UpcallServer:
                 os.waitpid(self.anchor_pid, 0)
         ctypes.CDLL(None).umount2(os.fsencode(self._mount), _MNT_DETACH)
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         for _ in range(64):  # then let the loop breathe
             try:
                 data = os.read(self._fd, fuse.READ_BUFFER_BYTES)
@@ -171,7 +171,7 @@ class UpcallServer:
                     return
                 log.critical("the upcall connection is gone (%s)", error)
                 asyncio.get_running_loop().remove_reader(self._fd)
-                self._lost()
+                self._on_lost()
                 return
             try:
                 self._serve(fuse.parse(data))
@@ -182,33 +182,33 @@ class UpcallServer:
             if len(self._waiting) == 1:
                 return  # as a rule nobody else asks, and this caller would wait for a read that finds nothing
 
-    def _serve(self, request: fuse.Request) -> None:
+    def _serve(self, request: fuse.FuseRequest) -> None:
         size = len(self._image)
         unique = request.unique
         match request.opcode:
             case Opcode.GETXATTR:
                 self._getxattr(request)
             case Opcode.INTERRUPT:
-                self._interrupt(fuse.interrupted_unique(request))
+                self._interrupt(fuse.parse_interrupt(request))
             case Opcode.INIT:
-                self._write(fuse.answer(unique, fuse.init(request)))
+                self._write(fuse.encode_reply(unique, fuse.init_reply(request)))
             case Opcode.LOOKUP:
-                known = request.node == fuse.ROOT_NODE and fuse.name_of(request) == fuse.FILE_NAME
-                found = fuse.entry(fuse.FILE_NODE, size) if known else b""
-                self._write(fuse.answer(unique, found, 0 if known else errno.ENOENT))
+                known = request.node == fuse.ROOT_NODE and fuse.parse_lookup(request) == fuse.FILE_NAME
+                found = fuse.entry_reply(fuse.FILE_NODE, size) if known else b""
+                self._write(fuse.encode_reply(unique, found, 0 if known else errno.ENOENT))
             case Opcode.GETATTR:
-                self._write(fuse.answer(unique, fuse.attr_reply(request.node, size)))
+                self._write(fuse.encode_reply(unique, fuse.attr_reply(request.node, size)))
             case Opcode.OPEN:
-                self._write(fuse.answer(unique, fuse.opened()))
+                self._write(fuse.encode_reply(unique, fuse.open_reply()))
             case Opcode.READ:
-                offset, count = fuse.read_range(request)
-                self._write(fuse.answer(unique, self._image[offset : offset + count]))
+                offset, count = fuse.parse_read(request)
+                self._write(fuse.encode_reply(unique, self._image[offset : offset + count]))
             case Opcode.STATFS:  # or df(1) of all filesystems would fail
-                self._write(fuse.answer(unique, fuse.statfs()))
+                self._write(fuse.encode_reply(unique, fuse.statfs_reply()))
             case Opcode.RELEASE | Opcode.FLUSH:
-                self._write(fuse.answer(unique))
-            case opcode if opcode not in fuse.SILENT:
-                self._write(fuse.answer(unique, error=errno.ENOSYS))
+                self._write(fuse.encode_reply(unique))
+            case opcode if opcode not in fuse.NO_REPLY:
+                self._write(fuse.encode_reply(unique, error=errno.ENOSYS))
 
     def _interrupt(self, unique: int) -> None:
         if unique not in self._waiting or self._fd < 0:
@@ -217,25 +217,26 @@ class UpcallServer:
             asyncio.get_running_loop().call_later(_KILLED_POLL_S, self._interrupt, unique)
             return
         del self._waiting[unique]
-        self._write(fuse.answer(unique, error=errno.EINTR))
-        self._interrupted(unique)
+        self._write(fuse.encode_reply(unique, error=errno.EINTR))
+        self._on_interrupt(unique)
 
-    def _getxattr(self, request: fuse.Request) -> None:
-        name, room = fuse.xattr(request)
+    def _getxattr(self, request: fuse.FuseRequest) -> None:
+        name, buffer_size = fuse.parse_getxattr(request)
         if request.node != fuse.FILE_NODE or name not in (ASK, PROBE):
             # never ENOSYS: the kernel would stop asking for ever (fuse_getxattr, fs/fuse/xattr.c)
-            self._write(fuse.answer(request.unique, error=errno.ENODATA))
+            self._write(fuse.encode_reply(request.unique, error=errno.ENODATA))
         elif name == PROBE:
             value = boot_ns().to_bytes(8, "little")
-            self._write(fuse.answer(request.unique, value if room else fuse.xattr_size(len(value))))
-        elif not room:
-            self._write(fuse.answer(request.unique, error=errno.ENODATA))  # only the programs ask, and they bring room
+            self._write(fuse.encode_reply(request.unique, value if buffer_size else fuse.xattr_size_reply(len(value))))
+        elif not buffer_size:
+            # Only the programs ask, and they bring room.
+            self._write(fuse.encode_reply(request.unique, error=errno.ENODATA))
         else:
             self._waiting[request.unique] = request.tid
             try:
-                self._asked(request.tid, request.unique)
+                self._on_ask(request.tid, request.unique)
             except Exception:
-                self.verdict(request.unique, b"")  # no answer: the fail-mode decides
+                self.send_verdict(request.unique, b"")  # no answer: the fail-mode decides
                 raise
 
     def _write(self, data: bytes) -> None:
@@ -246,9 +247,9 @@ class UpcallServer:
                 log.error("answer on the upcall connection failed: %s", error)
 
 
-def _labels() -> list[str]:
-    """The mount options that label the mount for SELinux, the best first. None without a policy."""
-    policy = selinux.loaded()
+def _selinux_options() -> list[str]:
+    """Return the mount options that set an SELinux label, best first; none without a policy."""
+    policy = selinux.loaded_policy()
     if policy is None:
         return []
     files = f"context={policy.file_context('lib_t')}"
@@ -256,8 +257,8 @@ def _labels() -> list[str]:
     return [f"fscontext={policy.file_context('fusefs_t')},{files}", files]
 
 
-def _whereabouts(pid: int) -> str:
-    """State and kernel function of a process, for a message."""
+def _describe_process(pid: int) -> str:
+    """Describe the state and the kernel function of a process, for a message."""
     try:
         state = process.stat(pid).state
         return f"pid {pid} in state {state}, {Path(f'/proc/{pid}/wchan').read_text() or 'running'}"

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Ends the upcall connection of a daemon that does not serve it. Whoever waits there gets no answer at once."""
+"""Aborts the upcall connection of a daemon that does not serve it.
+
+All waiting callers then get "no answer" at once.
+"""
 
 from __future__ import annotations
 

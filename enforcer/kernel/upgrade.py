@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the programs of this version take over from the pinned programs of another one.
+"""Takes over tables and counts from the pinned programs of another version.
 
 Both are attached for a moment, and a use needs the consent of both. They share the tables that say what is guarded and
 leased, so the new programs refuse from their first instant. Each has its own counts, or a file would be counted twice.
@@ -14,10 +14,10 @@ from collections.abc import Mapping
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import KernelError, run_program
-from enforcer.kernel.tables import Table
+from enforcer.kernel.tables import BpfTable
 
 OLDEST_ABI = 14  # that of 0.6.0
-SHARED = (
+SHARED_TABLES = (
     *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked", "refused", "unwritten"),
     "readers",
     *("events", "stats", "supers", "closes", "params"),  # no record is lost, and no event gets the number of another
@@ -32,8 +32,8 @@ class _AnyConfig(C.Structure):
     _fields_ = (("abi", C.c_uint32), ("rest", C.c_ubyte * 4096))
 
 
-def is_understood(old: Mapping[str, int]) -> bool:
-    """True if this version knows the layout of these tables. Raises KernelError."""
+def is_supported_layout(old: Mapping[str, int]) -> bool:
+    """Return True if this version knows the layout of these tables. Raises KernelError."""
     return OLDEST_ABI <= read_abi(old) <= abi.ABI
 
 
@@ -41,27 +41,29 @@ def read_abi(old: Mapping[str, int]) -> int:
     """Read the ABI of these tables; 0 if some are missing. Raises KernelError."""
     if not {"config", "guard", "ledger", "uses"} <= old.keys():
         return 0
-    config = Table(old["config"], _AnyConfig, "config").get(0)
+    config = BpfTable(old["config"], _AnyConfig, "config").get(0)
     return 0 if config is None else int(config.abi)
 
 
 def hand_over_counts(old: Mapping[str, int], program: int) -> None:
-    """Have ``program`` count what only the old gate has seen being opened. Call it while both gates are attached.
+    """Make ``program`` count the opens that only the old gate has seen.
+
+    Call it while both gates are attached.
 
     Raises KernelError.
     """
-    uses, ledger = Table(old["uses"], abi.Use, "uses", 8), Table(old["ledger"], abi.Ledger, "ledger")
-    opening = {dev: ledger.get(dev) for dev in ledger.each_key()}  # first, because an open in flight becomes a file
-    files = {key: use for key in uses.each_key() if (use := uses.get(key)) is not None}
+    uses, ledger = BpfTable(old["uses"], abi.UseEntry, "uses", 8), BpfTable(old["ledger"], abi.LedgerEntry, "ledger")
+    opening = {dev: ledger.get(dev) for dev in ledger.iter_keys()}  # first, because an open in flight becomes a file
+    files = {key: use for key in uses.iter_keys() if (use := uses.get(key)) is not None}
     time.sleep(_SETTLE_S)  # a refused open is counted for a moment, and its address is soon another file's
 
     def is_open(key: bytes) -> bool:
         now = uses.get(key)
         return now is not None and now.since_ns == files[key].since_ns
 
-    def add(key: bytes, n: int, use: abi.Use) -> None:
+    def add(key: bytes, n: int, use: abi.UseEntry) -> None:
         use.flags &= ~int(abi.UseFlag.UNPERMITTED)  # the new gate will not hear of its permit
-        error = run_program(program, abi.Handover(int.from_bytes(key, "little"), n, use))
+        error = run_program(program, abi.CountHandover(int.from_bytes(key, "little"), n, use))
         if error not in (0, errno.EEXIST):
             raise KernelError("a count of the old programs could not be taken over", errno=error)
 
@@ -73,7 +75,7 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
         taken.append(key)
     for dev, counts in opening.items():
         if counts is not None and counts.inflight > 0:
-            add(b"", counts.inflight, abi.Use(dev=int.from_bytes(dev, "little")))
+            add(b"", counts.inflight, abi.UseEntry(dev=int.from_bytes(dev, "little")))
     for key in taken:
         if not is_open(key):
             add(key, -1, files[key])

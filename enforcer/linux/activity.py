@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells a slow process from a stuck one, by what the kernel has counted for its threads.
+"""Distinguishes a slow process from a stuck one, by the kernel's counters for its threads.
 
 The main thread decides, because it is the one that owes the answer. It is slow if it computes, waits for a CPU or waits
 for pages. It is slow as well if it waits for Python's global lock while another thread does one of these. It is stuck
@@ -20,7 +20,7 @@ from typing import NamedTuple
 from enforcer.linux.files.small_file import content
 from enforcer.linux.processes.process import PROC, status_field
 
-SLOW_S = 60.0  # the usual upper limit: systemd gives a mount 90 s
+MAX_SLOW_S = 60.0  # the usual upper limit: systemd gives a mount 90 s
 _GIL_NS = 5_000_000  # a thread that waits for the global lock wakes this often (sys.getswitchinterval)
 _WAKE_CPU_NS = 1_000_000  # more than a mere wake-up takes, even on an emulated CPU
 _WAKE_QUEUED_NS = 50_000_000  # a thread that waits this long for a CPU after each sleep is starved
@@ -29,7 +29,7 @@ _WAKE_QUEUED_NS = 50_000_000  # a thread that waits this long for a CPU after ea
 _PAGING = re.compile(rb"folio|page|swap|reclaim|shrink|mem_cgroup|rq_qos_wait|blk_mq_get_tag")
 
 
-class Thread(NamedTuple):
+class ThreadStats(NamedTuple):
     """The state of a thread, and its counters since it began."""
 
     runnable: bool = False
@@ -41,7 +41,7 @@ class Thread(NamedTuple):
     transfers: int = 0  # system calls that read or write
 
 
-def read_threads(pid: int, proc: str = PROC) -> dict[int, Thread]:
+def read_threads(pid: int, proc: str = PROC) -> dict[int, ThreadStats]:
     """Read all threads of a process, by their ids. A process that is gone has none."""
     found = {}
     with contextlib.suppress(OSError):
@@ -51,14 +51,14 @@ def read_threads(pid: int, proc: str = PROC) -> dict[int, Thread]:
     return found
 
 
-def _read_thread(task: str) -> Thread:
+def _read_thread(task: str) -> ThreadStats:
     """Read proc_pid_stat(5), proc_pid_io(5) and schedstat (Documentation/scheduler/sched-stats.rst)."""
     stat = content(f"{task}/stat").rpartition(b")")[2].split()
-    times = _optional(f"{task}/schedstat").split()
-    io = _optional(f"{task}/io")
-    return Thread(
+    times = _read_optional(f"{task}/schedstat").split()
+    io = _read_optional(f"{task}/io")
+    return ThreadStats(
         runnable=stat[0] == b"R",
-        paging=stat[0] == b"D" and bool(_PAGING.search(_optional(f"{task}/wchan"))),
+        paging=stat[0] == b"D" and bool(_PAGING.search(_read_optional(f"{task}/wchan"))),
         cpu_ns=int(times[0]) if times else (int(stat[11]) + int(stat[12])) * 10**9 // os.sysconf("SC_CLK_TCK"),
         queued_ns=int(times[1]) if times else 0,
         sleeps=int(status_field(content(f"{task}/status"), b"voluntary_ctxt_switches")),
@@ -67,7 +67,7 @@ def _read_thread(task: str) -> Thread:
     )
 
 
-def _optional(path: str) -> bytes:
+def _read_optional(path: str) -> bytes:
     """Read a file that a kernel may be built without."""
     try:
         return content(path)
@@ -75,52 +75,55 @@ def _optional(path: str) -> bytes:
         return b""
 
 
-class Activity:
-    """A series of looks at one process."""
+class ActivityMonitor:
+    """Samples the activity of one process."""
 
     def __init__(
         self,
         pid: int,
-        read: Callable[[int], dict[int, Thread]] = read_threads,
+        read: Callable[[int], dict[int, ThreadStats]] = read_threads,
         clock_ns: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self.pid = pid
         self._read = read
         self._clock_ns = clock_ns
-        self._threads: dict[int, Thread] = {}
-        self._looked_ns = 0
+        self._threads: dict[int, ThreadStats] = {}
+        self._sampled_ns = 0
 
-    def works(self) -> bool:
-        """Say whether the process has worked since the last look. The first look knows only the moment."""
+    def has_progressed(self) -> bool:
+        """Return True if the process has worked since the last sample.
+
+        The first sample shows only the current state.
+        """
         before = self._threads
-        began_ns = self._looked_ns
+        began_ns = self._sampled_ns
         self._threads = self._read(self.pid)
-        self._looked_ns = self._clock_ns()
+        self._sampled_ns = self._clock_ns()
         if self.pid not in self._threads:
             return False
-        since = {tid: _since(before.get(tid, now), now) for tid, now in self._threads.items()}
-        main = since[self.pid]
-        if _busy(main) or main.transfers:
+        delta = {tid: _delta(before.get(tid, now), now) for tid, now in self._threads.items()}
+        main = delta[self.pid]
+        if _is_busy(main) or main.transfers:
             return True
-        passed_ns = self._looked_ns - began_ns
-        if not before or main.sleeps * _GIL_NS + main.queued_ns + main.cpu_ns < passed_ns / 4:
+        elapsed_ns = self._sampled_ns - began_ns
+        if not before or main.sleeps * _GIL_NS + main.queued_ns + main.cpu_ns < elapsed_ns / 4:
             return False  # it does not wake as one that waits for the global lock
         # Threads that pass the lock around in short turns are busy only together.
-        return any(map(_busy, since.values())) or sum(each.cpu_ns for each in since.values()) > passed_ns / 2
+        return any(map(_is_busy, delta.values())) or sum(each.cpu_ns for each in delta.values()) > elapsed_ns / 2
 
 
-def _since(before: Thread, now: Thread) -> Thread:
-    """Return the state of now, with the growth of each counter."""
+def _delta(before: ThreadStats, now: ThreadStats) -> ThreadStats:
+    """Return the current state, with the increase of each counter."""
     grown = (new - old for old, new in zip(before[2:], now[2:], strict=True))
-    return Thread(now.runnable, now.paging, *grown)
+    return ThreadStats(now.runnable, now.paging, *grown)
 
 
-def _busy(since: Thread) -> bool:
-    """Say whether a thread has done more than to wake and sleep again."""
+def _is_busy(delta: ThreadStats) -> bool:
+    """Return True if a thread has done more than wake up and sleep again."""
     return (
-        since.paging
-        or since.major_faults > 0
-        or (since.runnable and not since.sleeps)
-        or since.cpu_ns > max(since.sleeps, 1) * _WAKE_CPU_NS
-        or since.queued_ns > max(since.sleeps, 1) * _WAKE_QUEUED_NS
+        delta.paging
+        or delta.major_faults > 0
+        or (delta.runnable and not delta.sleeps)
+        or delta.cpu_ns > max(delta.sleeps, 1) * _WAKE_CPU_NS
+        or delta.queued_ns > max(delta.sleeps, 1) * _WAKE_QUEUED_NS
     )

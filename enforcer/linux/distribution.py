@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The distribution of this machine, by os-release(5): how it installs a package, and where it has a newer kernel."""
+"""Identifies the distribution by os-release(5), for hints on packages and newer kernels."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _FAMILIES = {
 }
 _MANAGERS = {"debian": "apt", "fedora": "dnf", "suse": "zypper"}
 # Debian's name of a package, and its name in the families that have another.
-_NAMES = {
+_PACKAGE_NAMES = {
     "libbpf1": {"fedora": "libbpf"},
     "pacemaker-cli-utils": {"fedora": "pacemaker-cli", "suse": "pacemaker-cli"},
     "python3-bpfcc": {"fedora": "python3-bcc", "suse": "python3-bcc"},
@@ -30,7 +30,10 @@ _NAMES = {
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """``ids`` holds ID and then ID_LIKE. Proxmox VE calls itself Debian, so ``proxmox`` is put before them."""
+    """A Linux distribution.
+
+    ``ids`` holds ID and then ID_LIKE. Proxmox VE calls itself Debian, so ``proxmox`` is put before them.
+    """
 
     ids: tuple[str, ...]
     major: int = 0  # 0 if it has no version
@@ -38,18 +41,18 @@ class Distribution:
 
     @property
     def family(self) -> str:
-        """``debian``, ``fedora``, ``suse``, or nothing."""
+        """The family: ``debian``, ``fedora``, ``suse``, or ""."""
         return next((_FAMILIES[each] for each in self.ids if each in _FAMILIES), "")
 
-    def install(self, *packages: str) -> str:
-        """The command that installs packages, which are given by Debian's names."""
+    def install_command(self, *packages: str) -> str:
+        """Return the command that installs packages, which are given by Debian's names."""
         if not self.family:
             return f"install what Debian calls {' and '.join(packages)}"
-        names = (_NAMES.get(name, {}).get(self.family, name) for name in packages)
+        names = (_PACKAGE_NAMES.get(name, {}).get(self.family, name) for name in packages)
         return f"{_MANAGERS[self.family]} install {' '.join(names)}"
 
-    def newer_kernel(self) -> str:
-        """Say where this system has Linux 6.12 or newer."""
+    def newer_kernel_hint(self) -> str:
+        """Describe how this system gets Linux 6.12 or newer."""
         if self.family == "debian":
             return self._kernel_by_apt()
         if "amzn" in self.ids and self.major == 2023:
@@ -82,31 +85,31 @@ class Distribution:
         }.get(self.codename, f"apt install {image}")
 
 
-def text_of(path: Path, encoding: str = "utf-8") -> str:
-    """The text of a file, or nothing if it cannot be read."""
+def read_text_or_empty(path: Path, encoding: str = "utf-8") -> str:
+    """Return the text of a file, or "" if it cannot be read."""
     try:
         return path.read_bytes().decode(encoding, "surrogateescape")
     except OSError:
         return ""
 
 
-def variables(path: Path) -> dict[str, str]:
+def read_variables(path: Path) -> dict[str, str]:
     """Read the plain assignments of a file such as os-release. One that cannot be read has none."""
-    found = re.findall(r"""(?m)^[ \t]*(\w+)=(?:"([^"\n]*)"|'([^'\n]*)'|(\S*))""", text_of(path, "utf-8-sig"))
+    found = re.findall(r"""(?m)^[ \t]*(\w+)=(?:"([^"\n]*)"|'([^'\n]*)'|(\S*))""", read_text_or_empty(path, "utf-8-sig"))
     return {name: "".join(values) for name, *values in found}
 
 
 def read(top: Path = ROOT) -> Distribution:
-    """The distribution that is installed below ``top``. Raises nothing."""
-    said = variables(top / "etc/os-release") or variables(top / "usr/lib/os-release")
-    ids = f"{said.get('ID', '')} {said.get('ID_LIKE', '')}".lower().split()
+    """Identify the distribution that is installed below ``top``. Raises nothing."""
+    release = read_variables(top / "etc/os-release") or read_variables(top / "usr/lib/os-release")
+    ids = f"{release.get('ID', '')} {release.get('ID_LIKE', '')}".lower().split()
     if any(os.path.lexists(top / mark) for mark in ("usr/bin/pveversion", "etc/pve")):
         ids.insert(0, "proxmox")
-    major = re.match(r"[0-9]{1,9}", said.get("VERSION_ID", ""))
-    codename = said.get("UBUNTU_CODENAME") or said.get("DEBIAN_CODENAME") or said.get("VERSION_CODENAME", "")
+    major = re.match(r"[0-9]{1,9}", release.get("VERSION_ID", ""))
+    codename = release.get("UBUNTU_CODENAME") or release.get("DEBIAN_CODENAME") or release.get("VERSION_CODENAME", "")
     return Distribution(tuple(ids), int(major[0]) if major else 0, codename)
 
 
-def install(*packages: str) -> str:
-    """The command that installs packages on this machine. They are given by Debian's names."""
-    return read().install(*packages)
+def install_command(*packages: str) -> str:
+    """Return the command that installs packages on this machine, given Debian's names."""
+    return read().install_command(*packages)

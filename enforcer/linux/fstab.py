@@ -26,7 +26,7 @@ _OPTION = re.compile(r'(?:"[^"]*"?|[^,"])+')  # a comma between quotes belongs t
 _NOT_IN_LINKS = re.compile(r"[^A-Za-z0-9#+\-.:=@_\x80-\ud7ff\ue000-\U0010ffff]")  # blkid_encode_string
 
 
-class Entry(NamedTuple):
+class FstabEntry(NamedTuple):
     """One line that mount(8) accepts. Its fields are unescaped."""
 
     line: int
@@ -53,11 +53,11 @@ class Entry(NamedTuple):
 
     @property
     def is_bind(self) -> bool:
-        """Whether the source is a place in the tree, and no filesystem is opened."""
+        """True if the source is a path in the tree, so that no filesystem is opened."""
         return any(self.values(name) for name in ("bind", "rbind", "move"))
 
     def values(self, name: str) -> list[str]:
-        """The value of each option of this name, without quotes. An option without a value gives ""."""
+        """Return the value of each option of this name, without quotes; "" if it has no value."""
         pairs = (option.partition("=") for option in _OPTION.findall(self.options))
         return [re.sub(r'(?s)\A"(.*)"\Z', r"\1", value) for key, _, value in pairs if key == name]
 
@@ -73,14 +73,16 @@ class BadLine(NamedTuple):
         return f"{self.file}:{self.line}: mount ignores this line: {self.why}"
 
 
-class Table(NamedTuple):
+class Fstab(NamedTuple):
     """A whole file, in its order."""
 
-    entries: tuple[Entry, ...]
+    entries: tuple[FstabEntry, ...]
     bad_lines: tuple[BadLine, ...]
 
-    def find(self, name: str) -> Entry | None:
-        """The entry that ``mount NAME`` takes: the first with this mount point, or else with this source.
+    def find(self, name: str) -> FstabEntry | None:
+        """Return the entry that ``mount NAME`` takes.
+
+        It is the first with this mount point, or else with this source.
 
         Links are followed only if no entry has the name as it is typed, since a dead server makes that hang.
         """
@@ -94,13 +96,13 @@ class Table(NamedTuple):
         return None
 
 
-def read(path: Path | None = None) -> Table:
+def read(path: Path | None = None) -> Fstab:
     """Read a file; without ``path`` the one that mount(8) would read. Raises OSError."""
     path = path or Path(os.environ.get("LIBMOUNT_FSTAB") or FILE)
     return parse(path.read_bytes(), str(path))
 
 
-def parse(data: bytes, file: str = str(FILE)) -> Table:
+def parse(data: bytes, file: str = str(FILE)) -> Fstab:
     """Parse the content of a file. A bad line does not hide the others."""
     entries, bad_lines = [], []
     for number, fields, has_zero_byte in _rows(data):
@@ -115,8 +117,8 @@ def parse(data: bytes, file: str = str(FILE)) -> Table:
             bad_lines.append(BadLine(file, number, why))
         else:
             source, target, fstype, options, *_ = (*map(_text, fields[:4]), "")
-            entries.append(Entry(number, source, target, fstype, options, *map(_number, fields[4:6])))
-    return Table(tuple(entries), tuple(bad_lines))
+            entries.append(FstabEntry(number, source, target, fstype, options, *map(_number, fields[4:6])))
+    return Fstab(tuple(entries), tuple(bad_lines))
 
 
 def parse_as_systemd(data: bytes) -> Iterator[tuple[int, tuple[str, ...], list[str]]]:
@@ -132,7 +134,10 @@ def split_fields(line: str) -> tuple[str, ...]:
 
 
 def _rows(data: bytes) -> Iterator[tuple[int, tuple[str, ...], bool]]:
-    """Yield each line's number, its fields up to a zero byte, and whether it has one. A comment has no fields."""
+    """Yield each line's number, its fields up to a zero byte, and whether it has one.
+
+    A comment has no fields.
+    """
     for number, line in enumerate(os.fsdecode(data).split("\n"), 1):
         text, zero_byte, _ = line.partition("\0")
         fields = split_fields(text)
@@ -140,7 +145,10 @@ def _rows(data: bytes) -> Iterator[tuple[int, tuple[str, ...], bool]]:
 
 
 def tag(source: str) -> tuple[str, str] | None:
-    """Name and value of a source such as ``LABEL="my disk"``, or None (blkid_parse_tag_string)."""
+    """Return the name and value of a source such as ``LABEL="my disk"``, or None.
+
+    It follows blkid_parse_tag_string.
+    """
     name, _, value = source.partition("=")
     if value.startswith(('"', "'")):
         value = value[1:].rpartition(value[0])[0]
@@ -148,7 +156,7 @@ def tag(source: str) -> tuple[str, str] | None:
 
 
 def link(source: str) -> str | None:
-    """The link that udev makes for a tag, or None if ``source`` is no tag."""
+    """Return the link that udev makes for a tag, or None if ``source`` is no tag."""
     return tag_link(*found) if (found := tag(source)) else None
 
 

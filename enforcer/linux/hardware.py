@@ -27,11 +27,14 @@ _PLACEHOLDERS = (
     "4c4c4544000020108020",
     "44454c4c000010208020",
 )
-_FEWEST_DIGITS = 4  # different ones; 0000..., ffff... and 0000...0001 have fewer
+_MIN_DISTINCT_DIGITS = 4  # different ones; 0000..., ffff... and 0000...0001 have fewer
 
 
 def hardware_identity(root: Path = Path("/")) -> str:
-    """The firmware's name for this machine; "" if it is missing or a placeholder. Raises PermissionError."""
+    """Return the firmware's id of this machine; "" if it is missing or a placeholder.
+
+    Raises PermissionError.
+    """
     for source in _SOURCES:
         try:
             text = (root / source).read_bytes().decode("ascii", "replace").strip("\0 \n").lower()
@@ -40,6 +43,6 @@ def hardware_identity(root: Path = Path("/")) -> str:
         except OSError:
             continue
         digits = text.replace("-", "")
-        if digits.isalnum() and len(set(digits)) >= _FEWEST_DIGITS and not digits.startswith(_PLACEHOLDERS):
+        if digits.isalnum() and len(set(digits)) >= _MIN_DISTINCT_DIGITS and not digits.startswith(_PLACEHOLDERS):
             return text
     return ""

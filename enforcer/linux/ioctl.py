@@ -12,7 +12,7 @@ import os
 from typing import Any
 
 _ioctl = ctypes.CDLL(None, use_errno=True).ioctl
-_ROOM = 1024  # for the answer in a copied argument, as with ``fcntl.ioctl``
+_EXTRA_BYTES = 1024  # for the answer in a copied argument, as with ``fcntl.ioctl``
 
 
 def ioctl_once(fd: int, request: int, argument: Any = 0) -> Any:
@@ -21,7 +21,7 @@ def ioctl_once(fd: int, request: int, argument: Any = 0) -> Any:
     if isinstance(argument, int):
         passed = ctypes.c_long(argument)
     elif isinstance(argument, bytes):
-        passed = ctypes.create_string_buffer(argument, len(argument) + _ROOM)
+        passed = ctypes.create_string_buffer(argument, len(argument) + _EXTRA_BYTES)
     else:
         passed = ctypes.byref(ctypes.c_char.from_buffer(argument))
     result = _ioctl(fd, ctypes.c_ulong(request), passed)

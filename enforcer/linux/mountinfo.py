@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the tables of mounts and of swap areas (proc_pid_mountinfo(5), show_mountinfo in fs/proc_namespace.c).
+"""Reads the tables of mounts and of swap areas.
+
+See proc_pid_mountinfo(5), and show_mountinfo in fs/proc_namespace.c.
 
 The kernel writes a space, tab, newline or backslash in a name as three octal digits. Other bytes stand as they are.
 """
@@ -15,7 +17,7 @@ OWN = Path("/proc/self/mountinfo")
 _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
-class Entry(NamedTuple):
+class MountinfoEntry(NamedTuple):
     """One mount. Its names are unescaped."""
 
     id: int
@@ -39,7 +41,9 @@ def unescape(data: bytes) -> bytes:
     return _OCTAL.sub(lambda match: bytes([int(match[1], 8) & 0xFF]), data) if b"\\" in data else data
 
 
-def parse(data: bytes, devs: Collection[str] | None = None, fstypes: Collection[bytes] = ()) -> Iterator[Entry]:
+def parse(
+    data: bytes, devs: Collection[str] | None = None, fstypes: Collection[bytes] = ()
+) -> Iterator[MountinfoEntry]:
     """Yield the mounts in order, later ones on top. Malformed lines are skipped.
 
     With ``devs``, only mounts of those devices or of ``fstypes`` are parsed: a node may have thousands of others.
@@ -59,10 +63,12 @@ def parse(data: bytes, devs: Collection[str] | None = None, fstypes: Collection[
         except ValueError:
             continue
         names = unescape(fields[3]), unescape(fields[4]), unescape(rest[0]), unescape(rest[1])
-        yield Entry(*numbers, *names, rest[2] if len(rest) > 2 else b"")
+        yield MountinfoEntry(*numbers, *names, rest[2] if len(rest) > 2 else b"")
 
 
-def read(path: Path = OWN, devs: Collection[str] | None = None, fstypes: Collection[bytes] = ()) -> Iterator[Entry]:
+def read(
+    path: Path = OWN, devs: Collection[str] | None = None, fstypes: Collection[bytes] = ()
+) -> Iterator[MountinfoEntry]:
     """Read a mountinfo file at once, and :func:`parse` it. Raises OSError."""
     return parse(path.read_bytes(), devs, fstypes)
 

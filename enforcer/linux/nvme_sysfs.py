@@ -23,12 +23,15 @@ _KEYS = ("dhchap_secret", "dhchap_ctrl_secret", "tls_key", "tls_configured_key",
 
 
 def is_namespace(name: str) -> bool:
-    """Tell whether this is the kernel's name of a namespace."""
+    """Return True if this is the kernel's name of a namespace."""
     return _NAMESPACE.fullmatch(name) is not None
 
 
 def controllers(root: Path, namespace: str) -> list[Path]:
-    """List the directories of its controllers. With the kernel's own multipath, these are all of its subsystem."""
+    """List the directories of a namespace's controllers.
+
+    With the kernel's own multipath, these are all of its subsystem.
+    """
     parent = (root / "sys/block" / namespace / "device").resolve(strict=True)
     if _CONTROLLER.fullmatch(parent.name):
         return [parent]
@@ -37,13 +40,13 @@ def controllers(root: Path, namespace: str) -> list[Path]:
 
 
 def neighbours(root: Path, namespace: str) -> list[str]:
-    """Name the other namespaces that would go with its controllers."""
+    """List the other namespaces that would disappear with its controllers."""
     places = (root / "sys/block" / namespace / "device", *controllers(root, namespace))
     return sorted({each.name for place in places for each in place.iterdir() if is_namespace(each.name)} - {namespace})
 
 
 def connect_options(controller: Path) -> str:
-    """Spell the options that connect it again. Returns "" if it has a key, because no key is ever written down."""
+    """Return the options that reconnect a controller; "" if it has a key, since keys are never saved."""
     if any(_text(controller / name) not in ("", "none") for name in _KEYS):
         return ""
     options = [part for part in _text(controller / "address").split(",") if part.partition("=")[0] in _ADDRESS]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A test for a file that does not take an error for its absence.
+"""An existence check that does not mistake an error for a missing file.
 
 From Python 3.14 on, ``Path.exists()`` is False after every error, such as EACCES or EIO.
 """
@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def exists(path: Path) -> bool:
-    """Say whether the path leads to a file. Raises OSError if that cannot be told."""
+    """Return True if the path leads to a file. Raises OSError if that cannot be determined."""
     try:
         path.stat()
     except OSError as error:

@@ -10,23 +10,23 @@ FS = Path("/sys/fs/selinux")
 _PERMISSIVE = 0x1  # AVD_FLAGS_PERMISSIVE: of the source's domain alone
 
 
-class Policy(NamedTuple):
+class SelinuxPolicy(NamedTuple):
     """The policy that is loaded."""
 
     enforcing: bool
     has_levels: bool  # MLS or MCS
 
     def file_context(self, kind: str) -> str:
-        """The context of a system file of this type, at the level that everybody may read."""
+        """Return the context of a system file of this type, at the level that all may read."""
         return f"system_u:object_r:{kind}{':s0' if self.has_levels else ''}"
 
 
-def loaded() -> Policy | None:
-    """The policy; None if SELinux is off or has none."""
+def loaded_policy() -> SelinuxPolicy | None:
+    """Return the loaded policy; None if SELinux is off or has none."""
     try:
         if b":" not in (FS / "initial_contexts/kernel").read_bytes():  # just "kernel" until a policy is loaded
             return None
-        return Policy(*((FS / name).read_bytes().startswith(b"1") for name in ("enforce", "mls")))
+        return SelinuxPolicy(*((FS / name).read_bytes().startswith(b"1") for name in ("enforce", "mls")))
     except OSError:
         return None
 
@@ -37,8 +37,11 @@ def context_of(pid: int) -> str:
 
 
 def may_kill(source: str, target: str) -> bool:
-    """Tell whether SIGKILL passes between two contexts now (``sel_write_access``). Raises OSError, ValueError."""
-    if not (policy := loaded()) or not policy.enforcing:
+    """Return True if ``source`` may send SIGKILL to ``target`` now (``sel_write_access``).
+
+    Both are contexts. Raises OSError, ValueError.
+    """
+    if not (policy := loaded_policy()) or not policy.enforcing:
         return True
     kind, permission = (int((FS / "class/process" / name).read_bytes()) for name in ("index", "perms/sigkill"))
     with (FS / "access").open("r+b", buffering=0) as access:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from enforcer.linux.dbus import CallFailed, Connection
+from enforcer.linux.dbus import CallFailed, DbusConnection
 
 _SERVICE, _TOP = "org.freedesktop.systemd1", "/org/freedesktop/systemd1"
 IDLE = ("", "inactive", "failed")  # values of ActiveState
@@ -21,25 +21,25 @@ PULLS_IN = ("Requires", "Requisite", "Wants", "BindsTo", "Upholds")
 _ABSENT = ("UnknownProperty", "UnknownInterface", "UnknownObject")
 
 
-class Systemd:
-    """A connection for the questions of ``within_s`` seconds. Its methods raise OSError."""
+class SystemdBus:
+    """A connection to systemd that lasts ``within_s`` seconds. Its methods raise OSError."""
 
     def __init__(self, within_s: float, root: Path = Path("/")) -> None:
         try:
-            self._bus = Connection(str(root / "run/systemd/private"), within_s, direct=True)
+            self._bus = DbusConnection(str(root / "run/systemd/private"), within_s, direct=True)
         except (PermissionError, FileNotFoundError, ConnectionError):
-            self._bus = Connection(str(root / "run/dbus/system_bus_socket"), within_s, direct=False)
+            self._bus = DbusConnection(str(root / "run/dbus/system_bus_socket"), within_s, direct=False)
 
     def close(self) -> None:
         """Close the connection."""
         self._bus.close()
 
-    def active(self, masks: Sequence[str]) -> list[str]:
+    def active_units(self, masks: Sequence[str]) -> list[str]:
         """List the units that match a mask and are not idle."""
         (rows,) = self._bus.call(_SERVICE, _TOP, f"{_SERVICE}.Manager.ListUnitsByPatterns", (), masks)
         return sorted(name for name, _, _, state, *_ in rows if state not in IDLE)
 
-    def failed(self, masks: Sequence[str]) -> list[str]:
+    def failed_units(self, masks: Sequence[str]) -> list[str]:
         """List the failed units that match a mask."""
         (rows,) = self._bus.call(_SERVICE, _TOP, f"{_SERVICE}.Manager.ListUnitsByPatterns", ["failed"], masks)
         return sorted(name for name, *_ in rows)
@@ -62,7 +62,7 @@ class Systemd:
                 return None
             raise
 
-    def started_with(self, unit: str) -> set[str]:
+    def units_pulled_in(self, unit: str) -> set[str]:
         """Return the unit, under its main name too, and all units that a start of it pulls in."""
         found, todo = {unit}, [self.get(unit, "Id") or unit]
         while todo:

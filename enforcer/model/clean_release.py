@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The record of a lease that was given back with its filesystem unmounted. Every later grant of it ends the record."""
+"""The record of a lease that was released with its filesystem unmounted.
+
+Every later grant of the lease ends the record.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ from enforcer.model.disks.resource import ResourceId
 
 @dataclass(frozen=True, slots=True)
 class CleanRelease:
-    """``state``: of the filesystem, in the words of ``storage/marks/recovery.py``. ``at``: RFC 3339, for people."""
+    """The record of one clean release.
+
+    ``state`` is that of the filesystem, in the terms of ``storage/vetoes/recovery.py``. ``at`` is RFC 3339, for people.
+    """
 
     resource: ResourceId
     node: str
@@ -23,22 +29,22 @@ class CleanRelease:
     extents: Extents = ()
 
     def is_touched_by(self, resource: ResourceId, sectors: Extents) -> bool:
-        """True if a lease of that resource lets its holder write to this filesystem."""
+        """Return True if a lease of that resource lets its holder write to this filesystem."""
         same_lun = self.resource.lun == resource.lun
-        return self.resource.meets(resource) or (same_lun and extents.overlap(self.extents, sectors))
+        return self.resource.overlaps(resource) or (same_lun and extents.overlap(self.extents, sectors))
 
-    def under(self, token: int) -> Release:
+    def to_release(self, token: int) -> Release:
         """Make the release that leaves this record."""
         return Release(self.resource, token, self)
 
-    def written(self) -> dict[str, str]:
-        """The record as a store keeps it."""
-        said = {"resource": str(self.resource), "node": self.node, "at": self.at, "state": self.state}
-        return {**said, "extents": extents.show(self.extents)}
+    def as_json(self) -> dict[str, str]:
+        """Return the record as a store keeps it."""
+        fields = {"resource": str(self.resource), "node": self.node, "at": self.at, "state": self.state}
+        return {**fields, "extents": extents.show(self.extents)}
 
 
 class Release(NamedTuple):
-    """One lease to give back, and the record that it leaves."""
+    """One lease to release, and the record that it leaves."""
 
     resource: ResourceId
     token: int
@@ -46,7 +52,7 @@ class Release(NamedTuple):
 
 
 def read(record: Mapping[str, object]) -> CleanRelease | None:
-    """Undo :meth:`CleanRelease.written`. A record that cannot be read is none, and so gives no veto."""
+    """Parse :meth:`CleanRelease.as_json`. An unreadable record is None, and so gives no veto."""
     try:
         resource, node, at, state, sectors = (
             str(record[key]) for key in ("resource", "node", "at", "state", "extents")

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a verdict did. A file of its own, because a help text names the choices and needs no more of the model."""
+"""The effect of a verdict.
+
+It has a file of its own, because a help text names the choices and needs no more of the model.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from enum import StrEnum
 
 
 class Effect(StrEnum):
-    """What happened to the caller."""
+    """The effect of a verdict on the caller."""
 
     PERMIT = "permit"
     REFUSE = "refuse"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The names of the events that a node tells subscribers (docs/events.md), and which of them end what others began."""
+"""The names of the events for subscribers (docs/events.md), and which event ends which."""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 
 
 class FencedNodes(frozenset[str]):
-    """All other nodes that see a disk, if each of them is fenced. A set that is derived from it has no such mark."""
+    """All other nodes that see a disk, if each of them is fenced.
+
+    A set that is derived from it has no such mark.
+    """
 
     __slots__ = ()

@@ -18,7 +18,7 @@ DENIED = "SELinux (or another security module) did not let the caller ask enforc
 
 
 class Source(StrEnum):
-    """Who gave the verdict."""
+    """The origin of a verdict."""
 
     POLICY = "policy"  # rules alone
     STORE = "store"  # the lease store
@@ -35,7 +35,10 @@ class Source(StrEnum):
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Caller:
-    """Who asks. Strings come from other people's processes: escape before showing them anywhere."""
+    """The process that makes a request.
+
+    Strings come from other people's processes: escape them before showing them anywhere.
+    """
 
     pid: int
     tid: int
@@ -70,7 +73,10 @@ class Intent:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """What the policy said of a request, and all that it went by. With this, another policy can judge it again."""
+    """The policy's verdict on a request, with all facts that it used.
+
+    With these, another policy can judge the request again.
+    """
 
     verdict: str  # "permit", "lease" or "refuse"
     mode: str
@@ -113,7 +119,7 @@ class Verdict:
     veto: str = ""  # which kind of mark objects, if Source.VETO; which cluster manager, if Source.VIEW
     judged: Judged | None = field(default=None, compare=False)  # None if the policy was not asked
     commands_only: bool = False  # the open of a reservation tool, or a probe: no lease, and no use
-    told: bool = False  # its caller has just read the same refusal on its terminal
+    shown_to_caller: bool = False  # its caller has just read the same refusal on its terminal
     left_to_kernel: bool = False  # no permit: the kernel decides and records, as it does without a daemon
     reader: bool = False  # a read-only mount of read-only devices
     waited: Waited | None = field(default=None, compare=False)  # None for a quick request

@@ -9,7 +9,7 @@ from typing import NamedTuple
 KEPT = "kept"  # the fact by which a lease in Kubernetes tells of a mount that is left over
 
 
-class Cause(StrEnum):
+class KeptCause(StrEnum):
     """The kinds of reasons, as the metrics name them."""
 
     UNKNOWN_LUN = "unknown-lun"  # a device is in use, and nobody can tell which LUN it lies on
@@ -22,8 +22,8 @@ class Cause(StrEnum):
     STORE = "store"  # the lease store has not answered the release
 
 
-class Kept(NamedTuple):
-    """One reason. ``why`` is a clause for people."""
+class KeptReason(NamedTuple):
+    """One reason for keeping a lease. ``why`` is a clause for people."""
 
-    cause: Cause
+    cause: KeptCause
     why: str

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Leases as every store tells them: who holds what, since when, under which token."""
+"""Leases as every store reports them: holder, resource, start time and token."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from enforcer.util.errors import EnforcerError, needs_rebuild
 
 
 class Guarantee(StrEnum):
-    """What silences a holder that lost its liveness, without anybody's help."""
+    """The mechanism that stops the writes of a holder that lost its session, without help."""
 
     NONE = "none"
     CUT = "cut"
@@ -32,10 +32,10 @@ POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
 UNREADABLE = "unreadable"  # the boot id in a session or lease that cannot be read; its holder counts as live
-UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (stores/rebuilding.py)
+UNREPORTED = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (stores/rebuilding.py)
 
 
-class Standing(StrEnum):
+class LeaseStatus(StrEnum):
     """A store's answer about one resource. UNKNOWN denies; no time-out ever becomes FREE."""
 
     HERE = "here"
@@ -46,7 +46,7 @@ class Standing(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A node in one boot and one run of its keeper's session: all three must match to be the same holder."""
+    """A node in one boot and one session of its keeper. All three must match for the same holder."""
 
     node: str
     boot_id: str
@@ -57,26 +57,32 @@ class Holder:
     counts: tuple[tuple[str, int], ...] = field(default=(), compare=False, repr=False)
 
     def follows(self, boot_id: str) -> bool:
-        """True if that boot ran on the same machine before this one."""
+        """Return True if that boot ran on the same machine before this one."""
         return boot_id != self.boot_id and (self.after is None or boot_id in self.after)
 
 
 @dataclass(frozen=True, slots=True)
 class Handover:
-    """A running guest moves to the *heir*. Meanwhile both nodes have a lease of its volume, and both say this."""
+    """The move of a running guest to the *heir*.
+
+    Meanwhile both nodes have a lease of its volume, and both leases record this.
+    """
 
     node: str  # the heir
     boot_id: str
     guest: str  # the only one who may write on the heir: "qemu:ID", or "program:NAME"
 
     def goes_to(self, holder: Holder) -> bool:
-        """True if this boot of this node is the heir."""
+        """Return True if this boot of this node is the heir."""
         return (self.node, self.boot_id) == (holder.node, holder.boot_id)
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """One resource wanted in one mode. Extents and hand-over replace those of a lease that the claimant has."""
+    """One resource that is requested in one mode.
+
+    Extents and hand-over replace those of a lease that the claimant has.
+    """
 
     resource: ResourceId
     mode: Mode = Mode.EX
@@ -89,7 +95,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """One held resource. The token only grows; a lower one than ever seen is refused by whoever checks it."""
+    """One held resource. The token only grows; whoever checks it refuses a lower one than ever seen."""
 
     resource: ResourceId
     mode: Mode
@@ -103,12 +109,15 @@ class Lease:
 
     @property
     def use(self) -> tuple[int, str, str, str]:
-        """What it has in common with the other leases of its use. Uses that were granted together share the token."""
+        """The key that it shares with the other leases of its use.
+
+        Uses that were granted together share the token.
+        """
         return self.token, self.facts.get(SET, ""), self.facts.get("volume", ""), self.facts.get("target", "")
 
 
 class Liveness(StrEnum):
-    """What is known of a lease's holder."""
+    """The known state of a lease's holder."""
 
     LIVE = "live"
     STRANDED = "stranded"  # liveness gone, silence not proven
@@ -132,7 +141,10 @@ class HeldLease:
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """The whole set is ours. ``fresh`` is true if this node did not hold it a moment ago: caches must go."""
+    """A grant of the whole set.
+
+    ``fresh`` is true if this node did not hold it a moment ago, so caches must be dropped.
+    """
 
     token: int
     leases: tuple[Lease, ...]
@@ -142,29 +154,29 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class Denied:
-    """The store said no, and why. ``blocking`` names every lease in the way."""
+    """A refusal by the store, with its reason. ``blocking`` names every blocking lease."""
 
-    standing: Standing
+    standing: LeaseStatus
     reason: str  # one clause, e.g. "held by node-1"; no trailing full stop
     blocking: tuple[HeldLease, ...] = ()
     remedy: str = ""  # the command to type, where there is one
     veto: str = ""  # the store granted it, and this kind of mark on the disk objects
     unread: bool = False  # nothing objects, but a disk could not be read
-    joining: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
+    join_wait_reason: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
     needs_rebuild: bool = False  # the store is stopped until somebody rebuilds it
     needs_shared_store: bool = False  # other nodes see the LUN, and the store knows this node alone
 
     @classmethod
-    def by(cls, error: EnforcerError) -> Denied:
+    def from_error(cls, error: EnforcerError) -> Denied:
         """Refuse because of an error, whose hint becomes the remedy."""
-        return cls(Standing.UNKNOWN, str(error), remedy=error.hint, needs_rebuild=needs_rebuild(error))
+        return cls(LeaseStatus.UNKNOWN, str(error), remedy=error.hint, needs_rebuild=needs_rebuild(error))
 
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:
-    """What one node publishes of itself: liveness, the digest of its policy, the LUNs that it sees."""
+    """The record that a node publishes of itself: liveness, policy digest and the LUNs that it sees."""
 
     holder: Holder
     policy_digest: str

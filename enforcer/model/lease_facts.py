@@ -10,5 +10,5 @@ MAX_FACT = 256  # characters
 
 
 def trim_facts(facts: Mapping[str, str]) -> dict[str, str]:
-    """Facts come from other people's processes: a bounded number of bounded strings."""
+    """Limit the number and length of facts, which come from other people's processes."""
     return {name[:MAX_FACT]: fact[:MAX_FACT] for name, fact in list(facts.items())[:MAX_FACTS]}

@@ -19,29 +19,29 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.util.errors import UsageError
 
 PREFIX = "name:"
-MOST_BYTES = 64  # in UTF-8
+MAX_BYTES = 64  # in UTF-8
 _PLAIN = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._:-")
 
 
 def resource_of(name: str) -> ResourceId:
-    """What the lease of this name is on. Raises UsageError for what cannot be a name."""
-    if why := _trouble(name):
+    """Return the resource of a named lease. Raises UsageError for an invalid name."""
+    if why := _name_problem(name):
         raise UsageError(f"this cannot be the name of a lease: {why}", hint="a short name in plain text, as vip-web")
     raw = unicodedata.normalize("NFC", name).encode()
     return ResourceId(PREFIX + "".join(chr(byte) if byte in _PLAIN else f"%{byte:02X}" for byte in raw))
 
 
 def name_of(resource: ResourceId) -> str | None:
-    """The name that a lease is for; None if it is for a disk or a pool."""
+    """Return the name that a lease is for; None if it is for a disk or a pool."""
     return unquote(resource.lun.removeprefix(PREFIX)) if is_name(resource.lun) and not is_pool(resource.lun) else None
 
 
 def is_name(lun: str) -> bool:
-    """True if a lease on this is for a name or a pool, and for no disk."""
+    """Return True if a lease on this is for a name or a pool, and not for a disk."""
     return lun.startswith(PREFIX)
 
 
-def _trouble(name: str) -> str:
+def _name_problem(name: str) -> str:
     if not name.strip():
         return "it is empty"
     if any("\ud800" <= char <= "\udfff" for char in name):  # as Python carries bytes that are no UTF-8
@@ -53,4 +53,4 @@ def _trouble(name: str) -> str:
     if is_pool(PREFIX + name):
         return "it is that of an md array or a pool"
     length = len(unicodedata.normalize("NFC", name).encode())
-    return f"it is {length} bytes long, and {MOST_BYTES} is the most" if length > MOST_BYTES else ""
+    return f"it is {length} bytes long, and {MAX_BYTES} is the most" if length > MAX_BYTES else ""

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One resource on one node, from the first ask to the last release: (state, event) -> (state, actions), pure.
+"""The pure state machine of one resource on one node: (state, event) -> (state, actions).
 
-``daemon/leases`` asks here what follows from what happened and does it; ``tools/model`` drives the same
-function through every order of events for two nodes. So what is explored is what runs.
+``daemon/leases`` asks here what follows from what happened and does it; ``tools/model`` drives the same function
+through every order of events for two nodes. So what is explored is what runs.
 
 The rules, each of which a mutant breaks:
 
@@ -29,7 +29,7 @@ from enforcer.util.replace import replace
 
 
 class Phase(StrEnum):
-    """Where a lease of this node stands."""
+    """The phase of a lease of this node."""
 
     FREE = "free"  # nothing of ours
     ACQUIRING = "acquiring"  # the store was asked
@@ -41,8 +41,8 @@ class Phase(StrEnum):
     STRANDED = "stranded"  # by the clock: the deadline has passed, and nothing silences what uses it
 
 
-class Action(Enum):
-    """What the caller has to do, in this order."""
+class LeaseAction(Enum):
+    """The actions that the caller has to carry out, in the returned order."""
 
     PERMIT = "the use may begin"
     ASK = "ask the store for the set"
@@ -54,24 +54,24 @@ class Action(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class State:
-    """What this node believes. ``doubt``: once closing, only a grant leads back to live."""
+class LeaseState:
+    """This node's view of one lease. ``uncertain``: once closing, only a grant leads back to live."""
 
     phase: Phase = Phase.FREE
     token: int = 0  # 0: none
     highest: int = 0  # token ever seen
     stale: bool = False  # another node may have written since: cached blocks must go before it is used
-    doubt: bool = False
+    uncertain: bool = False
 
     @property
     def live(self) -> bool:
-        """What the guard's table is told; the deadline is its own affair."""
+        """True if the guard's table shows the lease as live. The guard checks the deadline itself."""
         return self.phase is Phase.LIVE
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """Somebody wants to use it; ``session_live``: the deadline in the kernel has not passed.
+    """A caller wants to use the resource. ``session_live``: the kernel's deadline has not passed.
 
     ``waived``: the guard waives the deadline for all devices of this use.
     """
@@ -81,9 +81,12 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class Granted:
-    """The store's answer. ``fresh``: others could write since; ``idle``: nothing uses it here; ``reserves``: what is
-    not live has to be reserved at the storage before it is used, whatever was there, for it may be given up half."""
+class StoreGranted:
+    """The store has granted the lease.
+
+    ``fresh``: others could write since. ``idle``: nothing uses it here. ``reserves``: a lease that is not live has to
+    be reserved at the storage before it is used, whatever was there, because the reservation may be half released.
+    """
 
     token: int
     fresh: bool
@@ -93,37 +96,37 @@ class Granted:
 
 @dataclass(frozen=True, slots=True)
 class NotGranted:
-    """The store said no, or nothing."""
+    """The store has refused, or has not answered."""
 
 
 @dataclass(frozen=True, slots=True)
-class Freshened:
+class CacheDropped:
     """No cached block is older than the grant, or it was in use here all the time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Adopted:
-    """This daemon began, and the store has a lease of this boot; ``idle``: nothing uses it here."""
+    """This daemon has started, and the store has a lease of this boot. ``idle``: nothing uses it here."""
 
     token: int
     idle: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
-    """What a read of the store says of ours; None: no lease."""
+class StoreRead:
+    """A read of the store has shown our lease with this token; None for no lease."""
 
     token: int | None
 
 
 @dataclass(frozen=True, slots=True)
 class Unused:
-    """Neither a use nor a permit is left, as it seems."""
+    """No use and no permit seems to be left."""
 
 
 @dataclass(frozen=True, slots=True)
-class Looked:
-    """After the table said CLOSING. A doubt is a use."""
+class UsesChecked:
+    """The uses were checked after the table showed CLOSING. An uncertain result counts as a use."""
 
     unused: bool
 
@@ -133,102 +136,114 @@ class Released:
     """The store answered that it does not know this token any more."""
 
 
-Event = Asked | Granted | NotGranted | Freshened | Adopted | Stored | Unused | Looked | Released
-Step = tuple[State, tuple[Action, ...]]
-_NOTHING: tuple[Action, ...] = ()
-_PUBLISH = (Action.PUBLISH,)
+Event = Asked | StoreGranted | NotGranted | CacheDropped | Adopted | StoreRead | Unused | UsesChecked | Released
+Step = tuple[LeaseState, tuple[LeaseAction, ...]]
+_NOTHING: tuple[LeaseAction, ...] = ()
+_PUBLISH = (LeaseAction.PUBLISH,)
 
 
-def step(state: State, event: Event) -> Step:
-    """What follows. An event that does not fit the state changes nothing."""
+def step(state: LeaseState, event: Event) -> Step:
+    """Return the next state and its actions. An event that does not fit the state changes nothing."""
     match event:
         case Asked(session_live, waived):
             if state.live and not state.stale and (session_live or waived):
-                return state, (Action.PERMIT,)
+                return state, (LeaseAction.PERMIT,)
             free = state.phase is Phase.FREE
-            return (replace(state, phase=Phase.ACQUIRING) if free else state), (Action.ASK,)
-        case Granted(token, fresh, idle, reserves):
+            return (replace(state, phase=Phase.ACQUIRING) if free else state), (LeaseAction.ASK,)
+        case StoreGranted(token, fresh, idle, reserves):
             unsure = (fresh and (idle or not state.live)) or (reserves and not state.live)
-            return _granted(state, token, stale=state.stale or unsure)
+            return _after_grant(state, token, stale=state.stale or unsure)
         case NotGranted():
             return (replace(state, phase=Phase.FREE) if state.phase is Phase.ACQUIRING else state), _NOTHING
-        case Freshened():
+        case CacheDropped():
             return (replace(state, stale=False), _PUBLISH) if state.phase is not Phase.FREE else (state, _NOTHING)
         case Adopted(token, idle):
-            return _known(state, token, stale=idle)
-        case Stored(token):
-            return _gone(state) if token is None else _known(state, token, stale=True)
+            return _after_lease_seen(state, token, stale=idle)
+        case StoreRead(token):
+            return _after_lease_gone(state) if token is None else _after_lease_seen(state, token, stale=True)
         case Unused():
             if state.live:
-                return replace(state, phase=Phase.CLOSING, doubt=False), (Action.PUBLISH, Action.LOOK)
+                return replace(state, phase=Phase.CLOSING, uncertain=False), (LeaseAction.PUBLISH, LeaseAction.LOOK)
             held = state.phase in (Phase.CLOSING, Phase.TAKEN_OVER)
-            return state, (Action.PUBLISH, Action.LOOK) if held else _NOTHING
-        case Looked(unused):
-            return _looked(state, unused)
+            return state, (LeaseAction.PUBLISH, LeaseAction.LOOK) if held else _NOTHING
+        case UsesChecked(unused):
+            return _after_use_check(state, unused)
         case Released():
-            return State(highest=state.highest), _PUBLISH
+            return LeaseState(highest=state.highest), _PUBLISH
 
 
-def _granted(state: State, token: int, *, stale: bool) -> Step:
+def _after_grant(state: LeaseState, token: int, *, stale: bool) -> Step:
     if token < state.highest:
-        return _unknown(state, token), (Action.REFUSE, Action.PUBLISH)
-    after = State(Phase.LIVE, token, token, stale)
-    return after, (Action.FRESHEN, Action.PERMIT, Action.PUBLISH) if stale else (Action.PERMIT, Action.PUBLISH)
+        return _after_stale_token(state, token), (LeaseAction.REFUSE, LeaseAction.PUBLISH)
+    after = LeaseState(Phase.LIVE, token, token, stale)
+    return after, (LeaseAction.FRESHEN, LeaseAction.PERMIT, LeaseAction.PUBLISH) if stale else (
+        LeaseAction.PERMIT,
+        LeaseAction.PUBLISH,
+    )
 
 
-def _gone(state: State) -> Step:
-    """The store has no lease of ours. After a release without an answer that is what was to be expected."""
-    if state.phase in (Phase.FREE, Phase.ACQUIRING) or (state.phase is Phase.CLOSING and state.doubt):
+def _after_lease_gone(state: LeaseState) -> Step:
+    """Handle a store that has no lease of ours. That is expected after an unanswered release."""
+    if state.phase in (Phase.FREE, Phase.ACQUIRING) or (state.phase is Phase.CLOSING and state.uncertain):
         return state, _NOTHING
-    return replace(state, phase=Phase.TAKEN_OVER, doubt=True), _PUBLISH
+    return replace(state, phase=Phase.TAKEN_OVER, uncertain=True), _PUBLISH
 
 
-def _known(state: State, token: int, *, stale: bool) -> Step:
-    """The store has a lease of ours; ``stale`` if we knew of none."""
+def _after_lease_seen(state: LeaseState, token: int, *, stale: bool) -> Step:
+    """Handle a store that has a lease of ours. ``stale`` applies if we knew of none."""
     if token < state.highest:
-        return _unknown(state, token), _PUBLISH
+        return _after_stale_token(state, token), _PUBLISH
     if state.phase in (Phase.FREE, Phase.ACQUIRING):
-        return State(Phase.LIVE, token, token, stale), _PUBLISH
+        return LeaseState(Phase.LIVE, token, token, stale), _PUBLISH
     return replace(state, token=token, highest=token), _PUBLISH
 
 
-def _unknown(state: State, token: int) -> State:
-    """The store forgot: its lease is given back when nothing uses it, and nothing starts under it."""
-    return State(Phase.CLOSING, token, state.highest, True, True)
+def _after_stale_token(state: LeaseState, token: int) -> LeaseState:
+    """Handle a token that went back: the lease is released once unused, and nothing starts under it."""
+    return LeaseState(Phase.CLOSING, token, state.highest, True, True)
 
 
-def _looked(state: State, unused: bool) -> Step:
+def _after_use_check(state: LeaseState, unused: bool) -> Step:
     if state.phase not in (Phase.CLOSING, Phase.TAKEN_OVER):
         return state, _NOTHING
     if unused:
-        return replace(state, doubt=True), (Action.RELEASE,)
-    if state.phase is Phase.CLOSING and not state.doubt:
+        return replace(state, uncertain=True), (LeaseAction.RELEASE,)
+    if state.phase is Phase.CLOSING and not state.uncertain:
         return replace(state, phase=Phase.LIVE), _PUBLISH
     return state, _PUBLISH
 
 
 def allows_waiver(mode: Mode, guarantee: Guarantee) -> bool:
-    """Tell whether a device may be opened again after the deadline, while a writable use of it goes on.
+    """Return True if a device may be reopened after the deadline, while a writable use goes on.
 
-    That use writes anyway, and no other node gets such a lease before this node is fenced or evicted. A promise to
-    fall silent forbids it: the cut begins at the deadline, and might miss a use that begins later.
+    That use writes anyway, and no other node gets such a lease before this node is fenced or evicted. A promise to fall
+    silent forbids it: the cut begins at the deadline, and might miss a use that begins later.
     """
     return mode is Mode.EX and guarantee not in SELF_FENCING
 
 
 def is_idle(*, permits: bool, counted: bool, inherited: bool, lun_unknown: bool) -> bool:
-    """Tell whether a lease may be given back, as far as the counts go.
+    """Return True if the counts allow a lease to be released.
 
     ``counted``: a device that is known to lie on it is in use, with a path or without. ``lun_unknown``: a device is in
-    use whose LUN nobody can tell. An ``inherited`` lease, whose use this daemon has not seen begin, may be for that.
+    use whose LUN is unknown. An ``inherited`` lease, whose use this daemon has not seen start, may be for that.
     """
     return not (permits or counted or (inherited and lun_unknown))
 
 
 def phase_at(
-    state: State, now_ns: int, *, expiring_ns: int, stop_ns: int, in_use: bool, guarantee: Guarantee = Guarantee.NONE
+    state: LeaseState,
+    now_ns: int,
+    *,
+    expiring_ns: int,
+    stop_ns: int,
+    in_use: bool,
+    guarantee: Guarantee = Guarantee.NONE,
 ) -> Phase:
-    """What the state is by the clock; both times as :class:`enforcer.model.deadlines.Deadlines` counts them."""
+    """Return the phase by the clock.
+
+    Both times are as :class:`enforcer.model.deadlines.Deadlines` counts them.
+    """
     if not state.live or now_ns < expiring_ns:
         return state.phase
     if now_ns < stop_ns:

@@ -19,7 +19,7 @@ from enforcer.model.reservations.roster import Boot, boot_of
 
 
 def entry(boot_id: str, name: str, cluster: str = "") -> str:
-    """Write the entry that a boot publishes."""
+    """Format the entry that a boot publishes."""
     return f"{MANAGER_NAME}{boot_id}:{name}/{short_hash(cluster) if cluster else ''}"
 
 
@@ -38,8 +38,8 @@ def names_in(entries: Iterable[str]) -> dict[str, str]:
     return {boot_id: name for boot_id, name, _ in _read(entries)}
 
 
-def fits(name: str, node: str, recorded: str) -> bool:
-    """Tell whether the manager may mean this boot. Pacemaker ignores the case of names."""
+def name_matches(name: str, node: str, recorded: str) -> bool:
+    """Return True if the manager may mean this boot by the name. Pacemaker ignores case."""
     return name.lower() == recorded.lower() if recorded else name == node
 
 
@@ -50,19 +50,19 @@ class ManagerNames:
         self._recorded: dict[Boot, str] = {}  # "" for none
         self._clusters: dict[Boot, str] = {}  # their hashes, "" for none
 
-    def learn(self, records: Iterable[NodeRecord], also: Iterable[Boot] = ()) -> None:
+    def update(self, records: Iterable[NodeRecord], also: Iterable[Boot] = ()) -> None:
         """Replace the boots by those in the records, and ``also`` these.
 
         A boot keeps its name while it is known, because a new session or the node's next boot may replace its record.
         """
-        boots, told = {*also}, dict[Boot, str]()
+        boots, published = {*also}, dict[Boot, str]()
         clusters = dict(self._clusters)
         for record in records:
             boots.add(boot_of(record.holder))
             for boot_id, name, cluster in _read(record.luns):
-                told[record.holder.node, boot_id], clusters[record.holder.node, boot_id] = name, cluster
+                published[record.holder.node, boot_id], clusters[record.holder.node, boot_id] = name, cluster
         self._clusters = {boot: clusters.get(boot, "") for boot in boots}
-        self._recorded = {boot: told.get(boot) or self.recorded(boot) for boot in boots}
+        self._recorded = {boot: published.get(boot) or self.recorded(boot) for boot in boots}
 
     def recorded(self, boot: Boot) -> str:
         """Return the name that a boot has recorded, or ""."""
@@ -70,15 +70,18 @@ class ManagerNames:
 
     def nodes(self, name: str) -> list[str]:
         """List the nodes that the manager may mean by a name."""
-        return sorted({node for (node, _), recorded in self._recorded.items() if fits(name, node, recorded)})
+        return sorted({node for (node, _), recorded in self._recorded.items() if name_matches(name, node, recorded)})
 
     def ambiguity(self, name: str) -> str:
-        """Say which nodes share a name; "" if it fits one at most."""
-        nodes = self._namesakes(name)
+        """Describe which nodes share a name; "" if it fits one at most."""
+        nodes = self._nodes_with_name(name)
         return f"the name {name} fits {' and '.join(nodes)}" if nodes else ""
 
     def other_cluster(self, boot: Boot, this_node: str) -> str:
-        """Say that a boot has recorded another cluster than this node; "" if it has not, or if one has none."""
+        """Return a message if a boot has recorded another cluster than this node.
+
+        Return "" if it has not, or if one of them has none.
+        """
         ours = {cluster for (node, _), cluster in self._clusters.items() if node == this_node and cluster}
         theirs = self._clusters.get(boot)
         return f"{boot[0]} has that name in another cluster" if ours and theirs and theirs not in ours else ""
@@ -88,13 +91,13 @@ class ManagerNames:
         found = []
         for name in sorted({name.lower(): name for name in sorted(self._recorded.values()) if name}.values()):
             if why := self.ambiguity(name):
-                said = f"in Pacemaker, {why}, so a fencing of it frees no lease"
-                retire = " or ".join(f"enforcer node retire {quote(node)}" for node in self._namesakes(name))
+                message = f"in Pacemaker, {why}, so a fencing of it frees no lease"
+                retire = " or ".join(f"enforcer node retire {quote(node)}" for node in self._nodes_with_name(name))
                 remedy = f"give each node its own name in corosync.conf; if one has left for good: {retire}"
-                found.append(finding("peer-name-ambiguous", name, said, remedy))
+                found.append(finding("peer-name-ambiguous", name, message, remedy))
         return found
 
-    def _namesakes(self, name: str) -> list[str]:
+    def _nodes_with_name(self, name: str) -> list[str]:
         """List the nodes with this name, whatever its case, if there are several. A renamed boot is one node."""
         boots = [boot for boot, recorded in self._recorded.items() if (recorded or boot[0]).lower() == name.lower()]
         nodes = sorted({node for node, _ in boots})

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A mounted filesystem on a guarded device, as its node tells of it: to subscribers, to other nodes, and to a later run
-of the daemon. Every string is escaped, whoever wrote it.
+"""A mounted filesystem on a guarded device, as its node publishes it.
+
+Subscribers, other nodes and a later run of the daemon read it. Every string is escaped, whoever wrote it.
 """
 
 from __future__ import annotations
@@ -10,17 +11,17 @@ from dataclasses import dataclass
 
 from enforcer.util.escape import PATH_LIMIT, for_terminal
 
-MOST = 16  # mount points or resources that are told of one filesystem
-NOBODY = -1  # in the place of a user id
+MAX_LISTED = 16  # mount points or resources that are told of one filesystem
+UNKNOWN_UID = -1  # in the place of a user id
 
 
 @dataclass(frozen=True, slots=True)
 class MountedBy:
-    """Who mounted it. All of it is unknown for what was mounted before enforcement began."""
+    """The caller that mounted a filesystem; all unknown if that was before enforcement began."""
 
     unit: str = ""  # of systemd
     program: str = ""
-    uid: int = NOBODY
+    uid: int = UNKNOWN_UID
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,26 +39,26 @@ class GuardedMount:
     by: MountedBy = MountedBy()
     rule: str = ""  # that guards the device, or the name of the default that does
 
-    def facts(self) -> dict[str, object]:
-        """For JSON."""
+    def as_json(self) -> dict[str, object]:
+        """Return the mount as a JSON object."""
         return {
             "id": self.id,
-            "device": {"dev": self.dev, "name": self.device, "resources": list(self.resources[:MOST])},
+            "device": {"dev": self.dev, "name": self.device, "resources": list(self.resources[:MAX_LISTED])},
             "fstype": self.fstype,
             "read_only": self.read_only,
-            "targets": list(self.targets[:MOST]),
+            "targets": list(self.targets[:MAX_LISTED]),
             "since": self.since,
             "by": {
                 "unit": self.by.unit,
                 "program": self.by.program,
-                "uid": self.by.uid if self.by.uid != NOBODY else None,
+                "uid": self.by.uid if self.by.uid != UNKNOWN_UID else None,
             },
             "rule": self.rule,
         }
 
 
 def read(facts: Mapping[str, object]) -> GuardedMount:
-    """What :meth:`GuardedMount.facts` has written, in this version or another. What cannot be read is empty."""
+    """Parse :meth:`GuardedMount.as_json` of any version. What cannot be read is empty."""
     device, by = _object(facts.get("device")), _object(facts.get("by"))
     uid = by.get("uid")
     return GuardedMount(
@@ -72,7 +73,7 @@ def read(facts: Mapping[str, object]) -> GuardedMount:
         MountedBy(
             _text(by.get("unit")),
             _text(by.get("program")),
-            uid if isinstance(uid, int) and not isinstance(uid, bool) else NOBODY,
+            uid if isinstance(uid, int) and not isinstance(uid, bool) else UNKNOWN_UID,
         ),
         _text(facts.get("rule")),
     )
@@ -87,4 +88,4 @@ def _text(value: object) -> str:
 
 
 def _texts(value: object) -> tuple[str, ...]:
-    return tuple(_text(each) for each in value[:MOST]) if isinstance(value, list) else ()
+    return tuple(_text(each) for each in value[:MAX_LISTED]) if isinstance(value, list) else ()

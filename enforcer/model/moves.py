@@ -7,10 +7,10 @@ from shlex import quote
 
 from enforcer.model.deadlines import ROUND_S
 
-CURRENT_S = 3 * ROUND_S  # a grant goes by a round's view of the other nodes for so long after its request
+VIEW_VALID_S = 3 * ROUND_S  # a grant goes by a round's view of the other nodes for so long after its request
 
 
-def to_follow(node: str) -> str:
-    """Give the remedy for a node that has stayed."""
+def remedy_to_follow(node: str) -> str:
+    """Return the remedy for a node that has stayed with the old store."""
     retire = f"enforcer node retire {quote(node)}"
     return f"move this node too (docs/runbook.md); or, if {node} has left these disks for good: {retire}"

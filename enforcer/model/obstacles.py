@@ -9,7 +9,7 @@ from typing import NamedTuple
 from enforcer.model.lease import Lease
 
 
-class Cause(StrEnum):
+class ObstacleCause(StrEnum):
     """The kinds of obstacles. Their values are published."""
 
     POLICY = "policy"  # the policy refuses the use
@@ -33,7 +33,7 @@ class Obstacle(NamedTuple):
     use: str = ""  # the volume or the mount point, by which people know the disk
 
     @classmethod
-    def to(cls, lease: Lease, cause: Cause, why: str, remedy: str) -> Obstacle:
+    def for_lease(cls, lease: Lease, cause: ObstacleCause, why: str, remedy: str) -> Obstacle:
         use = lease.facts.get("volume") or lease.facts.get("target", "")
         return cls(str(lease.resource), lease.holder.node, cause, why, remedy, use)
 

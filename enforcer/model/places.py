@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where the programs of a node find one another if nobody says otherwise.
+"""The default paths at which the programs of a node find one another.
 
 These are plain strings, so that a help text can name them without loading what reads or writes there.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One clock for each request: a wait on its way gets what is left of the caller's deadline.
+"""One clock for each request: each of its waits gets what is left of the caller's deadline.
 
 Code that waits has a limit of its own, and asks :func:`wait_s` for the real one. The clock belongs to the task that
 judges the request. Other tasks do not inherit it, so background work and shared work keep their own limits. A context
@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from enforcer.model.steps import Step, Steps
+    from enforcer.model.steps import RequestSteps, Step
 
 _T = TypeVar("_T")
 
@@ -24,31 +24,34 @@ _T = TypeVar("_T")
 class _Clock(NamedTuple):
     end_s: float  # on the loop's clock
     at_end: contextlib.ExitStack
-    steps: Steps | None
+    steps: RequestSteps | None
 
 
 _CLOCKS: dict[asyncio.Task[Any] | None, _Clock] = {}
 
 
-def left_s() -> float:
-    """Tell how long the caller of this task can still wait. It is 0 if the task works for no caller."""
+def remaining_s() -> float:
+    """Return how long the caller of this task can still wait; 0 if the task has no caller."""
     clock = _CLOCKS.get(asyncio.current_task())
     return max(0.0, clock.end_s - asyncio.get_running_loop().time()) if clock else 0.0
 
 
 def has_caller() -> bool:
-    """Tell whether this task works for a caller, even if that one can wait no longer."""
+    """Return True if this task works for a caller, even if that one can wait no longer."""
     return asyncio.current_task() in _CLOCKS
 
 
 def wait_s(own_s: float) -> float:
-    """Lengthen a limit to the time that the caller has left. Whoever has started the clock ends a longer wait."""
-    return max(own_s, left_s())
+    """Extend a timeout to the time that the caller has left.
+
+    The code that started the clock ends a longer wait.
+    """
+    return max(own_s, remaining_s())
 
 
 @contextlib.contextmanager
-def running(for_s: float, steps: Steps | None = None) -> Iterator[None]:
-    """Give all waits of this task so many seconds from now. Without ``steps``, it keeps those that it has."""
+def running(for_s: float, steps: RequestSteps | None = None) -> Iterator[None]:
+    """Give all waits of this task ``for_s`` seconds from now. Without ``steps``, it keeps its own."""
     task = asyncio.current_task()
     before = _CLOCKS.get(task)
     if steps is None and before is not None:
@@ -64,8 +67,11 @@ def running(for_s: float, steps: Steps | None = None) -> Iterator[None]:
                 _CLOCKS[task] = before
 
 
-def own_limits() -> contextlib.AbstractContextManager[None]:
-    """Let the waits inside keep their own limits. Say why: as a rule, the request goes on without their answer."""
+def own_timeouts() -> contextlib.AbstractContextManager[None]:
+    """Let the waits inside keep their own timeouts.
+
+    Give the reason at the call: as a rule, the request goes on without their answer.
+    """
     return running(0.0)
 
 
@@ -86,17 +92,17 @@ def start(work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
     return task
 
 
-def own_steps() -> Steps | None:
+def current_steps() -> RequestSteps | None:
     """Return the steps of the request that this task works for, if any."""
     clock = _CLOCKS.get(asyncio.current_task())
     return clock.steps if clock else None
 
 
-def step(begun: Step) -> None:
+def step(next_step: Step) -> None:
     """Name what this task waits for until its next step."""
     task = asyncio.current_task()
     if (clock := _CLOCKS.get(task)) and clock.steps:
-        clock.steps.begin(task, begun)
+        clock.steps.begin(task, next_step)
 
 
 async def during(inner: Step, work: Awaitable[_T]) -> _T:

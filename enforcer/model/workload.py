@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enforcer.model.lease import CLAIM, POD
 
 READ_ONLY_MANY, READ_WRITE_MANY = "ReadOnlyMany", "ReadWriteMany"
-MOST_NAMED = 3
+MAX_NAMED_PODS = 3
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -25,7 +25,10 @@ class Pod:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """Several pods on one node may share a claim. A volume that stands in a pod's spec has none."""
+    """The pods that use a volume, and its claim.
+
+    Several pods on one node may share a claim. A volume that stands in a pod's spec has none.
+    """
 
     pods: tuple[Pod, ...]
     claim: str = ""  # NAMESPACE/NAME
@@ -39,6 +42,6 @@ class Workload:
         return self.block and not self.modes.isdisjoint((READ_WRITE_MANY, READ_ONLY_MANY))
 
     def facts(self) -> dict[str, str]:
-        """The words for leases and audit records."""
-        pods = ",".join(map(str, self.pods[:MOST_NAMED]))
+        """Return the facts for leases and audit records."""
+        pods = ",".join(map(str, self.pods[:MAX_NAMED_PODS]))
         return {name: fact for name, fact in ((POD, pods), (CLAIM, self.claim)) if fact}

@@ -34,72 +34,74 @@ from enforcer.settings.terms import (
     FILE,
     NO_NAMES,
     UNREADABLE,
-    are_for,
-    as_wanted,
-    free_marker,
-    in_force,
+    apply_terms,
+    belong_to_store,
     may_hold_leases,
+    no_lease_marker,
     read,
-    under,
     values,
+    with_terms,
     with_values,
+    without_terms,
 )
 
 log = logging.getLogger(__name__)
 
 
 def are_binding(run_dir: Path, terms: Settings) -> bool:
-    """Tell whether a lease may depend on the terms."""
+    """Return True if a lease may depend on the terms."""
     try:
         return may_hold_leases(run_dir, terms.store) or bool(files.read_promises(run_dir) or files.read_resets(run_dir))
     except (OSError, ValueError):
         return True
 
 
-def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings:
-    """Return the settings for a program that starts. ``change(terms)`` returns the terms that hold from now on.
+def settle_terms(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings:
+    """Return the settings for a program that starts, and store its terms.
+
+    ``change(terms)`` returns the terms that hold from now on.
 
     Raises OSError if the first terms for a store cannot be written.
     """
     run_dir = Path(wanted.paths.run_dir)
     if wanted.change and wanted.change.obstacle:
-        return in_force(wanted)
+        return apply_terms(wanted)
     with _locked(run_dir):
-        guarantee_offer.note(run_dir, wanted)
+        guarantee_offer.record_allowed(run_dir, wanted)
         stored = read(run_dir)
-        last = stored or _of_running_programs(wanted)
-        before = last if last and are_for(last, wanted.store) else None
-        chosen = under(change(before), wanted) if before else wanted
+        last = stored or _terms_of_running_programs(wanted)
+        before = last if last and belong_to_store(last, wanted.store) else None
+        chosen = with_terms(change(before), wanted) if before else wanted
         try:
             if last is not None and last.node.name not in (chosen.node.name, *NO_NAMES):
-                former_names.give_up(run_dir, last.node.name)
+                former_names.add_former_name(run_dir, last.node.name)
             if before is None:
-                free_marker(run_dir, chosen.store).touch()
+                no_lease_marker(run_dir, chosen.store).touch()
             if chosen.node.name not in NO_NAMES and (stored is None or values(stored) != values(chosen)):
                 atomic_file.write(run_dir / FILE, json.dumps(values(chosen)) + "\n", mode=0o600)
         except OSError as error:
             if before is None:
                 raise
             log.error("cannot write the terms of this boot: %s", error)
-            return under(before, wanted)
+            return with_terms(before, wanted)
         return chosen
 
 
-def for_daemon(chosen: Settings, *, in_rosters: bool = False) -> Settings:
+def settle_daemon_terms(chosen: Settings, *, in_rosters: bool = False) -> Settings:
     """Settle the terms, with the wanted name unless a lease has the old one.
 
     ``in_rosters``: a reserved LUN lists this boot. Only under its old name could it learn of an eviction, or leave.
     """
-    wanted = as_wanted(chosen)
+    wanted = without_terms(chosen)
 
     def renamed(terms: Settings) -> Settings:
         stays = in_rosters or wanted.node.name in NO_NAMES or are_binding(Path(wanted.paths.run_dir), terms)
         return terms if stays else replace(terms, node=wanted.node)
 
-    return settle(wanted, renamed)
+    return settle_terms(wanted, renamed)
 
 
-def _of_running_programs(wanted: Settings) -> Settings | None:
+def _terms_of_running_programs(wanted: Settings) -> Settings | None:
     """Gather the terms from the files of programs that have written none, as those before 0.5.0."""
     run_dir = Path(wanted.paths.run_dir)
     if not any(os.path.lexists(run_dir / name) for name in (files.DEADLINE, membership.FILE)):
@@ -119,7 +121,10 @@ def _of_running_programs(wanted: Settings) -> Settings | None:
 
 @contextlib.contextmanager
 def _locked(run_dir: Path) -> Iterator[None]:
-    """Keeper and daemon may start at once. Where the lock cannot be created, no terms can be written either."""
+    """Lock the terms, because keeper and daemon may start at once.
+
+    If the lock cannot be created, no terms can be written either.
+    """
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
             run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The files of keeper, daemon and revoker in the run directory: until when, what, and whether it is done.
+"""The state files that keeper, daemon and revoker share in the run directory.
 
 =================  ==========  =====================================================================================
 ``deadline.json``  keeper      from when on this node must be silent, and how long the cut may take
@@ -32,13 +32,13 @@ from enforcer.util.clock import boot_ns
 log = logging.getLogger(__name__)
 DEADLINE, PROMISED, REVOKER = "deadline.json", "promised.json", "revoker.json"
 STARTING = "starting.json"
-BEAT_NS = 200_000_000  # how often the revoker gives a sign of life
+HEARTBEAT_NS = 200_000_000  # how often the revoker gives a sign of life
 DEAD_NS = 2_000_000_000  # after which it counts as dead or hung
 
 
 @dataclass(frozen=True, slots=True)
-class Deadline:
-    """The keeper's word. ``stop_ns`` 0: the session is lost already."""
+class KeeperDeadline:
+    """The deadline that the keeper publishes. ``stop_ns`` is 0 if the session is lost already."""
 
     stop_ns: int
     cut_s: float
@@ -57,8 +57,8 @@ class Promise:
 
 
 @dataclass(frozen=True, slots=True)
-class Beat:
-    """The revoker's word.
+class RevokerHeartbeat:
+    """The status that the revoker publishes.
 
     ``failed``: why the cut could not be confirmed; the watchdog must not be fed any more. ``unable``: why it could not
     be, if it had to be now; nothing more is promised.
@@ -73,13 +73,13 @@ class Beat:
     ends_groups: bool = False  # it ends the commands of leases, too (named.py); an older one does not
     removes: bool = False  # it cuts multipath maps and NVMe, too; an older one would reset the machine for them
 
-    def silent(self, now_ns: int) -> bool:
-        """True if it is dead or hung."""
+    def is_silent(self, now_ns: int) -> bool:
+        """Return True if the revoker is dead or hung."""
         return now_ns - self.beat_ns > DEAD_NS
 
-    def trouble(self, now_ns: int) -> str:
-        """Why it cannot be relied upon, or ""."""
-        if self.silent(now_ns):
+    def problem(self, now_ns: int) -> str:
+        """Return why the revoker cannot be relied upon, or ""."""
+        if self.is_silent(now_ns):
             return (
                 f"enforcer-revoker (pid {self.pid}) has given no sign of life for {(now_ns - self.beat_ns) / 1e9:.1f} s"
             )
@@ -93,22 +93,30 @@ def write(path: Path, body: object) -> None:
     atomic_file.write(path, json.dumps(body) + "\n")
 
 
-def _write_often(path: Path, body: object) -> None:
-    """Replace a file whose age counts. A full /run must not cost a healthy node its disks. Raises OSError."""
+def _write_with_spare(path: Path, body: object) -> None:
+    """Replace a file whose age counts, using spare space if needed.
+
+    A full /run must not cost a healthy node its disks. Raises OSError.
+    """
     if full := atomic_file.write_with_spare(path, json.dumps(body) + "\n"):
         log.error("the run directory is full, and only the room kept in reserve is left: %s", full)
 
 
 def write_deadline(run_dir: Path, stop_ns: int, *, cut_s: float, watchdog_s: float) -> None:
-    """After each renewal. Raises OSError: then the one before stays, which is earlier."""
-    _write_often(run_dir / DEADLINE, asdict(Deadline(stop_ns, cut_s, watchdog_s, boot_ns())))
+    """Publish the deadline after a renewal.
+
+    Raises OSError: then the previous one stays, which is earlier.
+    """
+    _write_with_spare(run_dir / DEADLINE, asdict(KeeperDeadline(stop_ns, cut_s, watchdog_s, boot_ns())))
 
 
-def read_deadline(run_dir: Path) -> Deadline | None:
-    """The keeper's last word; None if it never gave one. Raises ValueError, OSError."""
+def read_deadline(run_dir: Path) -> KeeperDeadline | None:
+    """Read the keeper's last deadline; None if it never wrote one. Raises ValueError, OSError."""
     try:
         body = json.loads((run_dir / DEADLINE).read_text())
-        return Deadline(int(body["stop_ns"]), float(body["cut_s"]), float(body["watchdog_s"]), int(body["renewed_ns"]))
+        return KeeperDeadline(
+            int(body["stop_ns"]), float(body["cut_s"]), float(body["watchdog_s"]), int(body["renewed_ns"])
+        )
     except FileNotFoundError:
         return None
     except (KeyError, TypeError) as error:
@@ -116,13 +124,15 @@ def read_deadline(run_dir: Path) -> Deadline | None:
 
 
 def write_promises(run_dir: Path, promises: tuple[Promise, ...], resets: tuple[str, ...] = ()) -> None:
-    """Before anything may be written under them. ``resets``: resources whose leases promise the watchdog's, and that
-    may be in use. Raises OSError."""
+    """Publish the promises, before anything may be written under them.
+
+    ``resets`` are the resources whose leases promise the watchdog's reset, and that may be in use. Raises OSError.
+    """
     write_promise_texts(run_dir, map(promise_text, promises), resets)
 
 
 def withdraw_promises(run_dir: Path) -> None:
-    """Promise nothing any more. That needs no room, because the file only gets shorter. Raises OSError."""
+    """Withdraw all promises. That needs no space, because the file only gets shorter. Raises OSError."""
     try:
         write_promises(run_dir, ())
     except OSError as error:
@@ -134,7 +144,7 @@ def withdraw_promises(run_dir: Path) -> None:
 
 
 def promise_text(promise: Promise) -> str:
-    """A promise as it stands in the file."""
+    """Return a promise as it is written in the file."""
     return json.dumps(
         {"dev": promise.dev, "name": promise.name, "resources": promise.resources, "lowest": promise.lowest}
     )
@@ -148,7 +158,7 @@ def write_promise_texts(
     *,
     held: bool = False,
 ) -> None:
-    """The same as :func:`write_promises`, for a caller that keeps the texts of hundreds. Raises OSError.
+    """Publish promises that are already formatted, for a caller that caches hundreds. Raises OSError.
 
     ``held``: some lease promises a cut or a reset, if only one that is being granted or released.
     """
@@ -158,7 +168,7 @@ def write_promise_texts(
 
 
 def _read_held(run_dir: Path) -> bool:
-    """Read what :func:`write_promise_texts` was told as ``held``. Raises ValueError, OSError."""
+    """Read the flag ``held`` of :func:`write_promise_texts`. Raises ValueError, OSError."""
     try:
         return "held" in json.loads((run_dir / PROMISED).read_text())
     except FileNotFoundError:
@@ -166,7 +176,10 @@ def _read_held(run_dir: Path) -> bool:
 
 
 def read_armed(run_dir: Path) -> dict[str, str]:
-    """The resources in use whose grant may still reach the store, with its guarantee. Raises ValueError, OSError."""
+    """Read the resources in use whose grant may still reach the store, each with its guarantee.
+
+    Raises ValueError, OSError.
+    """
     try:
         return dict(json.loads((run_dir / PROMISED).read_text()).get("armed", {}).items())
     except FileNotFoundError:
@@ -176,7 +189,7 @@ def read_armed(run_dir: Path) -> dict[str, str]:
 
 
 def read_resets(run_dir: Path) -> tuple[str, ...]:
-    """The resources for which the watchdog was promised. Raises ValueError, OSError."""
+    """Read the resources for which the watchdog was promised. Raises ValueError, OSError."""
     try:
         return tuple(map(str, json.loads((run_dir / PROMISED).read_text()).get("resets", ())))
     except FileNotFoundError:
@@ -186,7 +199,7 @@ def read_resets(run_dir: Path) -> tuple[str, ...]:
 
 
 def read_promises(run_dir: Path) -> tuple[Promise, ...]:
-    """What was promised. Raises ValueError, OSError."""
+    """Read the published promises. Raises ValueError, OSError."""
     try:
         body = json.loads((run_dir / PROMISED).read_text())["promised"]
         return tuple(_promise(b["dev"], b["name"], tuple(b["resources"]), tuple(b["lowest"])) for b in body)
@@ -201,30 +214,30 @@ def _promise(dev: object, name: object, resources: tuple[object, ...], lowest: t
     return Promise(str(dev), str(name), tuple(map(str, resources)), tuple(map(str, lowest)))
 
 
-def write_beat(run_dir: Path, beat: Beat) -> None:
-    """Raises OSError."""
-    _write_often(run_dir / REVOKER, asdict(beat))
+def write_heartbeat(run_dir: Path, beat: RevokerHeartbeat) -> None:
+    """Publish the revoker's heartbeat. Raises OSError."""
+    _write_with_spare(run_dir / REVOKER, asdict(beat))
 
 
-def read_beat(run_dir: Path) -> Beat | None:
-    """The revoker's last word; None if there is none, or none that can be read."""
+def read_heartbeat(run_dir: Path) -> RevokerHeartbeat | None:
+    """Read the revoker's last heartbeat; None if there is none, or it cannot be read."""
     try:
         body = json.loads(content(f"{run_dir}/{REVOKER}"))
         cut, at, failed = tuple(map(str, body["cut"])), int(body["cut_ns"]), str(body["failed"])
         unable, ends_groups = str(body.get("unable", "")), body.get("ends_groups") is True
         removes = body.get("removes") is True
-        return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups, removes)
+        return RevokerHeartbeat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups, removes)
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
 def write_starting(run_dir: Path, progress_ns: int) -> None:
-    """Tell the keeper when the start of this daemon last made progress. Raises OSError."""
+    """Publish for the keeper when this daemon's start last made progress. Raises OSError."""
     write(run_dir / STARTING, {"pid": os.getpid(), "progress_ns": progress_ns})
 
 
 def read_starting(run_dir: Path, pid: int) -> int | None:
-    """When the start of that daemon last made progress; None unless it says that it starts."""
+    """Read when that daemon's start last made progress; None unless it reports that it is starting."""
     try:
         body = json.loads((run_dir / STARTING).read_text())
         return int(body["progress_ns"]) if body["pid"] == pid else None
@@ -232,14 +245,14 @@ def read_starting(run_dir: Path, pid: int) -> int | None:
         return None
 
 
-def revoker_trouble(run_dir: Path, *, commands: bool = False) -> str:
-    """Why no cut can be promised now, or "": the revoker must be seen at work.
+def revoker_problem(run_dir: Path, *, commands: bool = False) -> str:
+    """Return why no cut can be promised now, or "" if the revoker is seen to work.
 
     ``commands``: it has to end the command of a lease.
     """
-    beat = read_beat(run_dir)
+    beat = read_heartbeat(run_dir)
     if beat is None:
         return "enforcer-revoker is not running"
     if commands and not beat.ends_groups:
         return "enforcer-revoker is of an older version, and ends no commands"
-    return beat.trouble(boot_ns())
+    return beat.problem(boot_ns())

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The control group of a command that runs under a lease: all of it ends, whatever it has started.
+"""The control group of a command that runs under a lease, which lets all its processes be killed.
 
-The proof of its end is that the group could be removed. The kernel removes no group with a live process in it, and
-nobody enters one that is gone: who was stopped on his way into it fails. Writing to ``cgroup.kill`` kills the group and
-those below it, children that are just being born included (Documentation/admin-guide/cgroup-v2.rst, since Linux 5.14).
+The proof of their end is that the group could be removed. The kernel removes no group with a live process in it, and no
+process enters one that is gone: one that was stopped on its way into it fails. Writing to ``cgroup.kill`` kills the
+group and those below it, including children that are just being forked (Documentation/admin-guide/cgroup-v2.rst, since
+Linux 5.14).
 
 The group lies in that of the process which asked for it. So the limits of its service hold for the command, too, and
-whoever stops that service stops both.
+stopping that service stops both.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ POLL_S = 0.005
 LOST = "user.enforcer.lost"  # an extended attribute of the group; cgroup2 has those since Linux 5.7
 
 
-def make(pid: int) -> Path:
+def create_group(pid: int) -> Path:
     """Make an empty group for the command that the process ``pid`` wants to start. Raises EnforcerError."""
     try:
         inside = process.cgroup(pid)
@@ -51,7 +52,7 @@ def _hierarchy() -> Path:
     raise FileNotFoundError("cgroup2 is not mounted")
 
 
-def _own() -> Path:
+def _own_group() -> Path:
     """Find the group of the calling process, as its namespaces show it. Raises OSError."""
     return _hierarchy() / os.fsdecode(process.cgroup(os.getpid())).strip("/")
 
@@ -59,7 +60,7 @@ def _own() -> Path:
 def check_writable() -> None:
     """Raise PermissionRefused if a sandbox would keep the calling process from a group below its own."""
     try:
-        read_only = os.statvfs(_own()).f_flag & os.ST_RDONLY
+        read_only = os.statvfs(_own_group()).f_flag & os.ST_RDONLY
     except OSError:
         return  # the path that the daemon names may work all the same
     if read_only:
@@ -70,9 +71,12 @@ def check_writable() -> None:
 
 
 def as_seen_here(group: Path) -> Path:
-    """Find a group that was made for the calling process. In a cgroup namespace, it has another path than outside."""
+    """Find a group that was made for the calling process.
+
+    In a cgroup namespace, it has another path than outside.
+    """
     with contextlib.suppress(OSError):
-        if (found := _own() / group.name).is_dir():
+        if (found := _own_group() / group.name).is_dir():
             return found
     return group
 
@@ -82,8 +86,8 @@ def enter(group: Path) -> None:
     (group / "cgroup.procs").write_text("0")
 
 
-def ask_to_end(group: Path) -> None:
-    """SIGTERM to every process of the group, and SIGCONT, so that one that is stopped can hear it."""
+def terminate(group: Path) -> None:
+    """Send SIGTERM to every process of the group, and SIGCONT, so that a stopped one receives it."""
     for pid in _processes(group):
         with contextlib.suppress(OSError):  # it has ended
             descriptor = pidfd_open(pid)
@@ -104,27 +108,27 @@ def _processes(group: Path) -> list[int]:
 
 
 def kill(group: Path) -> None:
-    """SIGKILL to all of it. Raises OSError."""
+    """Send SIGKILL to the group and all below it. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         (group / "cgroup.kill").write_text("1")
 
 
 def mark_lost(group: Path) -> None:
-    """Tell the owner of the group why its command is about to be killed."""
+    """Mark the group, so that its owner learns why the command is about to be killed."""
     with contextlib.suppress(OSError):  # the kill must follow in any case
         os.setxattr(group, LOST, b"1")
 
 
 def is_lost(group: Path) -> bool:
-    """True if the group is marked as lost, or gone."""
+    """Return True if the group is marked as lost, or gone."""
     try:
         return LOST in os.listxattr(group)
     except OSError:
         return not exists(group)
 
 
-def empty(group: Path) -> bool:
-    """True if no process lives in the group or below it. Some may come yet."""
+def is_empty(group: Path) -> bool:
+    """Return True if no process lives in the group or below it. Some may still enter."""
     try:
         return "populated 1" not in (group / "cgroup.events").read_text()
     except OSError:
@@ -132,8 +136,8 @@ def empty(group: Path) -> bool:
 
 
 def remove(group: Path) -> bool:
-    """True if the group is gone: then nothing of it runs, and nothing ever will."""
-    if not empty(group):
+    """Try to remove the group. Return True if it is gone: then nothing of it runs, or ever will."""
+    if not is_empty(group):
         return False  # and what is empty below it may still be wanted
     for each in _tree(group):
         try:
@@ -146,12 +150,12 @@ def remove(group: Path) -> bool:
 
 
 def _tree(group: Path) -> list[Path]:
-    """The group and all below it, the lowest first."""
+    """List the group and all below it, the lowest first."""
     return [Path(directory) for directory, _, _ in os.walk(group, topdown=False)] or [group]
 
 
-def end(group: Path, until_s: float) -> bool:
-    """Kill again and again until the group is gone; False if it is not by then, on the monotonic clock."""
+def kill_until_gone(group: Path, until_s: float) -> bool:
+    """Kill repeatedly until the group is gone; False if it is not by ``until_s`` (monotonic clock)."""
     while True:
         with contextlib.suppress(OSError):
             kill(group)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Who this node is in this boot, and the session that its keeper holds for it.
+"""This node's identity in this boot, and the session that its keeper holds for it.
 
-Two processes must agree on it: the keeper owns the session in the store, the daemon hangs its transactions on it.
-They meet in small files below the run directory, which a reboot empties; each is written whole and then renamed.
+Two processes must agree on it: the keeper owns the session in the store, the daemon hangs its transactions on it. They
+meet in small files below the run directory, which a reboot empties; each is written whole and then renamed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.small_file import content
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.node.session import SessionFacts
 from enforcer.settings.terms import NO_NAMES
@@ -28,7 +28,10 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def node_name(configured: str) -> str:
-    """The configured name, or the kernel's host name. Raises BadConfiguration for one that names nothing."""
+    """Return the configured name, or the kernel's host name.
+
+    Raises BadConfiguration for one that names nothing.
+    """
     name = configured or os.uname().nodename
     if name in NO_NAMES:
         raise BadConfiguration(
@@ -38,12 +41,15 @@ def node_name(configured: str) -> str:
 
 
 def boot_id() -> str:
-    """The kernel's id of this boot."""
+    """Return the kernel's id of this boot."""
     return _BOOT_ID.read_text().strip()
 
 
 def holder(name: str, run_dir: Path) -> Holder:
-    """This node in this boot in this session; the first process of the boot that asks makes the session's id."""
+    """Return the Holder of this node, boot and session.
+
+    The first process of the boot that asks creates the session's id.
+    """
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
     path = run_dir / "session-id"
     if not path.exists():  # keeper and daemon may start at once
@@ -56,29 +62,34 @@ def holder(name: str, run_dir: Path) -> Holder:
     return Holder(name, boot_id(), session)
 
 
-def write_session(run_dir: Path, facts: SessionFacts | None, trouble: str = "", tiers: Tiers | None = None) -> None:
-    """What the keeper holds now and what it leaves time for before its end, or why it holds nothing."""
+def write_session(
+    run_dir: Path, facts: SessionFacts | None, problem: str = "", tiers: FencingTiers | None = None
+) -> None:
+    """Write the keeper's session and its self-fencing times, or why it has no session."""
     body: dict[str, object] = (
-        {"trouble": trouble}
+        {"trouble": problem}
         if facts is None
         else {
             "lease_id": facts.lease_id,
             "create_revision": facts.create_revision,
             "ttl_s": facts.ttl_s,
-            "tiers": asdict(tiers or Tiers()),
+            "tiers": asdict(tiers or FencingTiers()),
         }
     )
     atomic_file.write(run_dir / "session.json", json.dumps(body) + "\n")
 
 
 def forget_session(run_dir: Path) -> None:
-    """Take back what was written of the session, which needs no room. Never raises."""
+    """Delete the session's file, which needs no free space. Never raises."""
     with contextlib.suppress(OSError):
         (run_dir / "session.json").unlink()
 
 
-def promise_nothing(run_dir: Path) -> None:
-    """The session goes on, and nobody is there to keep what was promised with it. Raises OSError."""
+def withdraw_promises(run_dir: Path) -> None:
+    """Rewrite the session without self-fencing times, as nobody is left to keep those promises.
+
+    The session itself goes on. Raises OSError.
+    """
     facts, _ = read_session(run_dir)
     if facts is not None:
         write_session(run_dir, facts)
@@ -89,19 +100,22 @@ def _parsed(text: bytes) -> Any:
     return json.loads(text.decode())
 
 
-def read_tiers(run_dir: Path) -> Tiers | None:
-    """What the keeper of the session leaves time for; None without a session. Never raises."""
+def read_tiers(run_dir: Path) -> FencingTiers | None:
+    """Read the self-fencing times that the keeper allows for; None without a session.
+
+    Never raises.
+    """
     if read_session(run_dir)[0] is None:
         return None
     try:
         body = _parsed(content(f"{run_dir}/session.json"))["tiers"]
-        return Tiers(float(body["cut_s"]), float(body["watchdog_s"]), bool(body["pauses"]))
+        return FencingTiers(float(body["cut_s"]), float(body["watchdog_s"]), bool(body["pauses"]))
     except (OSError, ValueError, KeyError, TypeError):
-        return Tiers()  # of a keeper that knows no such thing: it leaves time for nothing
+        return FencingTiers()  # of a keeper that knows no such thing: it leaves time for nothing
 
 
 def read_session(run_dir: Path) -> tuple[SessionFacts | None, str]:
-    """The session, or None and why there is none. Never raises."""
+    """Return the session, or None and the reason why there is none. Never raises."""
     try:
         body = _parsed(content(f"{run_dir}/session.json"))
         if "lease_id" not in body:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``keeper.json`` in the run directory: the settings and times by which the keeper goes, and its last reload.
+"""The file ``keeper.json`` in the run directory: the keeper's settings, times and last reload.
 
 Only root can read it, because the settings may be private. A keeper of 0.3.0 writes none.
 """
@@ -24,7 +24,7 @@ FILE = "keeper.json"
 
 @dataclass(frozen=True, slots=True)
 class KeeperState:
-    """A number is 0 if it is not known."""
+    """The state that the keeper publishes. A number is 0 if it is not known."""
 
     pid: int = 0
     settings: Mapping[str, object] = field(default_factory=dict)  # see settings/changes.py
@@ -36,7 +36,10 @@ class KeeperState:
 
 
 def write_state(run_dir: Path, state: KeeperState) -> None:
-    """Raises OSError. The file is gone then, because an outdated one would mislead."""
+    """Write the keeper's state.
+
+    Raises OSError. The file is deleted then, because an outdated one would mislead.
+    """
     try:
         atomic_file.write(run_dir / FILE, json.dumps(asdict(state)) + "\n", mode=0o600)
     except OSError:
@@ -46,7 +49,7 @@ def write_state(run_dir: Path, state: KeeperState) -> None:
 
 
 def read_state(run_dir: Path) -> KeeperState:
-    """The state of the last keeper; an empty one if none can be read."""
+    """Read the state of the last keeper; an empty one if none can be read."""
     try:
         body = json.loads(content(f"{run_dir}/{FILE}"))
         return KeeperState(**{key: type(empty)(body[key]) for key, empty in asdict(KeeperState()).items()})
@@ -55,17 +58,23 @@ def read_state(run_dir: Path) -> KeeperState:
 
 
 def running_ttl_s(run_dir: Path) -> int:
-    """The granted ttl of a session under which this node may still write, with or without a keeper. Otherwise 0."""
+    """Return the granted ttl of a session under which this node may still write; else 0.
+
+    It makes no difference whether a keeper runs.
+    """
     try:
-        told = read_deadline(run_dir)
+        deadline = read_deadline(run_dir)
     except (OSError, ValueError):
         return 0
-    if told is None or boot_ns() >= told.stop_ns + int((told.cut_s + told.watchdog_s) * SECOND_NS):
+    if deadline is None or boot_ns() >= deadline.stop_ns + int((deadline.cut_s + deadline.watchdog_s) * SECOND_NS):
         return 0
     return last_ttl_s(run_dir)
 
 
 def last_ttl_s(run_dir: Path) -> int:
-    """The granted ttl of the last session, or 0. After an outage etcd revives a session, however old its deadline."""
+    """Return the granted ttl of the last session, or 0.
+
+    After an outage etcd revives a session, however old its deadline.
+    """
     facts, _ = read_session(run_dir)
     return facts.ttl_s if facts is not None else read_state(run_dir).ttl_s

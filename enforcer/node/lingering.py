@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The remains of a process that was killed while one of its threads waited for a disk.
+"""Find the remains of a process that was killed while one of its threads waited for a disk.
 
 Such a thread ends only when the disk answers. Until then it keeps all files of the process open, and its command may
 still reach the disk.
@@ -19,8 +19,8 @@ from enforcer.model.disks.resource import DevNum
 _PENDING = re.compile(rb"^SigPnd:\s*([0-9a-f]+)$", re.MULTILINE)  # proc_pid_status(5)
 
 
-def threads(pid: int, proc: Path = Path("/proc")) -> list[Path]:
-    """List the threads of a process that have been told to end, and have not."""
+def killed_threads(pid: int, proc: Path = Path("/proc")) -> list[Path]:
+    """List the threads of a process that have SIGKILL pending, and have not ended."""
     found = []
     with contextlib.suppress(OSError):
         for task in (proc / str(pid) / "task").iterdir():
@@ -32,10 +32,13 @@ def threads(pid: int, proc: Path = Path("/proc")) -> list[Path]:
     return found
 
 
-def disks(pid: int, proc: Path = Path("/proc")) -> set[DevNum]:
-    """Find the block devices on which these threads are in a system call. In doubt: all that they have open."""
+def busy_disks(pid: int, proc: Path = Path("/proc")) -> set[DevNum]:
+    """Find the block devices on which the killed threads are in a system call.
+
+    If that is uncertain, all that they have open count.
+    """
     found = set[DevNum]()
-    for task in threads(pid, proc):
+    for task in killed_threads(pid, proc):
         try:
             files = [task / "fd" / str(int((task / "syscall").read_text().split()[1], 16) & 0xFFFFFFFF)]
         except (OSError, ValueError, IndexError):

@@ -24,11 +24,11 @@ from enforcer.model.lease import Holder
 log = logging.getLogger(__name__)
 FILE = "boots.json"  # in state_dir
 COUNTS_FILE = "boot-counts.json"  # beside it, because older versions drop what they do not know from that file
-MOST_BOOTS = 100
+MAX_BOOTS = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Boot:
+class BootRecord:
     """One boot under one name. ``hardware``: the identity of its machine, "" if that has none."""
 
     boot_id: str
@@ -36,7 +36,7 @@ class Boot:
     hardware: str
 
 
-def on_this_machine(known: Iterable[Boot], now: Boot) -> list[Boot]:
+def on_this_machine(known: Iterable[BootRecord], now: BootRecord) -> list[BootRecord]:
     """Select the boots that are proven to have run where ``now`` runs."""
     return [boot for boot in known if boot.boot_id == now.boot_id or (now.hardware and boot.hardware == now.hardware)]
 
@@ -45,13 +45,13 @@ class Machine:
     """This machine, and the boots that its state directory knows."""
 
     def __init__(self, me: Holder, state_dir: Path, root: Path = Path("/")) -> None:
-        """Raises nothing: a file that cannot be read proves nothing."""
+        """Read the known boots. Raises nothing: a file that cannot be read proves nothing."""
         hardware = ""
         with contextlib.suppress(PermissionError):
             hardware = hardware_identity(root)
-        self._path, self._now = state_dir / FILE, Boot(me.boot_id, me.node, hardware)
+        self._path, self._current = state_dir / FILE, BootRecord(me.boot_id, me.node, hardware)
         self._known, self._late = self._read(), LateWrites()
-        ours = on_this_machine(self._known, self._now)
+        ours = on_this_machine(self._known, self._current)
         after = tuple(dict.fromkeys(b.boot_id for b in ours if b.boot_id != me.boot_id))
         counts: dict[str, int] = {}
         try:
@@ -63,22 +63,22 @@ class Machine:
         #: (name, boot id) of each boot of this machine under another name.
         self.former_names = frozenset((boot.node, boot.boot_id) for boot in ours if boot.node != me.node)
 
-    def remember(self) -> None:
-        """Write this boot down, so that a power cut does not lose it. After a failure, that is done later."""
-        if self._known[:1] == [self._now]:
+    def record_boot(self) -> None:
+        """Save this boot, so that a power cut does not lose it. After a failure, that is done later."""
+        if self._known[:1] == [self._current]:
             return
-        boots = list(dict.fromkeys([self._now, *self._known]))[:MOST_BOOTS]
+        boots = list(dict.fromkeys([self._current, *self._known]))[:MAX_BOOTS]
         text = json.dumps({"version": 1, "boots": [*map(asdict, boots)]}) + "\n"
         try:
             self._late.attempt(self._path, lambda: atomic_file.write(self._path, text, durable=True))
         except OSError as error:
             log.error("%s cannot be written yet (%s): a crash would strand this boot's leases", self._path, error)
 
-    def _read(self) -> list[Boot]:
-        """The newest first."""
+    def _read(self) -> list[BootRecord]:
+        """Read the known boots, the newest first."""
         try:
             boots = json.loads(self._path.read_bytes())["boots"]
-            return [Boot(str(each["boot_id"]), str(each["node"]), str(each["hardware"])) for each in boots]
+            return [BootRecord(str(each["boot_id"]), str(each["node"]), str(each["hardware"])) for each in boots]
         except (FileNotFoundError, NotADirectoryError):
             return []
         except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
@@ -92,7 +92,7 @@ def write_count(state_dir: Path, boot_id: str, count: int) -> None:
     Those of earlier boots stay, because a restored etcd may have their records again.
     """
     earlier = [each for each in _read_counts(state_dir).items() if each[0] != boot_id]
-    counts = dict([(boot_id, count), *earlier][:MOST_BOOTS])
+    counts = dict([(boot_id, count), *earlier][:MAX_BOOTS])
     atomic_file.write(state_dir / COUNTS_FILE, json.dumps({"version": 1, "counts": counts}) + "\n", durable=True)
 
 

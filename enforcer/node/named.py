@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``named.json`` in the run directory: the leases of this node that are for a name and for no disk.
+"""``named.json`` in the run directory lists this node's leases that are for a name, not a disk.
 
-enforcerd writes an entry before it asks the store, and takes it out after the lease is given back. So the next
-enforcerd knows whose leases these are, and the revoker which control groups have to be gone when the session is over.
+enforcerd writes an entry before it asks the store, and removes it after the lease is released. So the next enforcerd
+knows whose leases these are, and the revoker which control groups have to be gone when the session is over.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ NAMED = "named.json"
 
 
 @dataclass(frozen=True, slots=True)
-class Named:
-    """One lease, or one that was asked for."""
+class NamedLeaseEntry:
+    """One named lease that is held or was asked for."""
 
     name: str
     token: int = 0  # 0: not granted yet
@@ -28,16 +28,16 @@ class Named:
     promised: bool = False  # the store was told that the group ends by itself
 
 
-def write_named(run_dir: Path, leases: tuple[Named, ...]) -> None:
-    """Raises OSError."""
+def write_named(run_dir: Path, leases: tuple[NamedLeaseEntry, ...]) -> None:
+    """Write the list of named leases. Raises OSError."""
     write(run_dir / NAMED, [asdict(lease) for lease in leases])
 
 
-def read_named(run_dir: Path) -> tuple[Named, ...]:
-    """Raises ValueError, OSError."""
+def read_named(run_dir: Path) -> tuple[NamedLeaseEntry, ...]:
+    """Read the list of named leases. Raises ValueError, OSError."""
     try:
         return tuple(
-            Named(
+            NamedLeaseEntry(
                 str(body["name"]),
                 int(body["token"]),
                 int(body["pid"]),

@@ -10,17 +10,20 @@ from enforcer.linux.files import file_lock
 from enforcer.model.places import DETACHED
 
 DISARMED = "disarmed"  # enforcer off has seen that no use needs the watchdog
-TELLING = "telling.lock"  # held while the keeper's helper publishes that the gate is gone
-TELLING_S = 15.0
+PUBLISH_LOCK = "telling.lock"  # held while the keeper's helper publishes that the gate is gone
+PUBLISH_TIMEOUT_S = 15.0
 
 
 def await_helper(run_dir: Path) -> None:
-    """Let the keeper's helper finish. No new one writes while the caller holds the daemon's lock."""
-    with contextlib.suppress(OSError), file_lock.held(run_dir / TELLING, TELLING_S):
+    """Wait for the keeper's helper to finish.
+
+    No new one writes while the caller holds the daemon's lock.
+    """
+    with contextlib.suppress(OSError), file_lock.locked(run_dir / PUBLISH_LOCK, PUBLISH_TIMEOUT_S):
         pass
 
 
-def forget(run_dir: Path) -> None:
-    """Note that a gate is loaded again, or that none will be. Raises OSError."""
+def clear_flags(run_dir: Path) -> None:
+    """Remove the files, because a gate is loaded again, or none will be. Raises OSError."""
     for name in (DISARMED, DETACHED):
         (run_dir / name).unlink(missing_ok=True)

@@ -23,7 +23,7 @@ REMOVED = "removed"  # a folder of the run directory
 
 
 class Kind(StrEnum):
-    """What was taken away, and what its address is."""
+    """The kind of thing that was removed, which determines the meaning of its address."""
 
     DISK = "disk"  # host:channel:target:lun
     TABLE = "table"  # the uuid of the multipath map
@@ -33,7 +33,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """One thing that was taken away to cut the device ``name``, which leads to ``luns``."""
+    """One thing that was removed to cut the device ``name``, which leads to ``luns``."""
 
     name: str
     kind: Kind
@@ -42,20 +42,20 @@ class Removal:
     evicted: bool = False  # enforcerd has done it, after an eviction; the revoker would not do it again
 
 
-def note(run_dir: Path, removal: Removal) -> None:
-    """Write a removal down, unless it is there already. Raises OSError."""
+def record_removal(run_dir: Path, removal: Removal) -> None:
+    """Record a removal, unless it is recorded already. Raises OSError."""
     file = _file(run_dir, removal)
     if not file.exists():
         reserve.make_folder(file.parent)
         write(file, asdict(removal))
 
 
-def note_in_any_case(run_dir: Path, removal: Removal, late: LateWrites) -> None:
-    """Write a removal down, now or when there is room. Raises OSError if it has to wait."""
-    late.attempt(_file(run_dir, removal), lambda: note(run_dir, removal))
+def record_removal_or_defer(run_dir: Path, removal: Removal, late: LateWrites) -> None:
+    """Record a removal, now or when there is space. Raises OSError if it has to wait."""
+    late.attempt(_file(run_dir, removal), lambda: record_removal(run_dir, removal))
 
 
-def forget(run_dir: Path, removal: Removal) -> None:
+def delete_removal(run_dir: Path, removal: Removal) -> None:
     """Delete the note of a removal. Raises OSError."""
     _file(run_dir, removal).unlink(missing_ok=True)
 
@@ -73,5 +73,8 @@ def read_removals(run_dir: Path) -> list[Removal]:
 
 
 def _file(run_dir: Path, removal: Removal) -> Path:
-    """A name is not enough: a namespace has several controllers, and a new disk may get a deleted one's name."""
+    """Return the path of a removal's note.
+
+    The name alone is not enough: a namespace has several controllers, and a new disk may get a deleted one's name.
+    """
     return run_dir / REMOVED / f"{removal.name}-{zlib.crc32(removal.address.encode()):08x}.json"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What everybody on this node may know of its session in etcd. Who only reads it needs no client of etcd."""
+"""The facts of this node's session in etcd, which can be read without a client of etcd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SLACK_S = 2.0  # beyond its TTL: etcd looks for expired leases twice a second, a
 
 @dataclass(frozen=True, slots=True)
 class SessionFacts:
-    """What a lease store needs to hang its compares on the session."""
+    """The facts that a lease store needs to make its writes conditional on the session."""
 
     lease_id: int
     create_revision: int

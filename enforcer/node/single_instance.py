@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How keeper and revoker begin and end: as root, each the only one, and every failure in one sentence on stderr."""
+"""Run keeper or revoker: as root, as a single instance, with each failure as one line on stderr."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 def run(program: str, serve: Callable[[], None]) -> int:
-    """Log to stderr and serve; the exit code. ``program``: its name, which is that of its unit, too."""
+    """Set up logging to stderr, call ``serve``, and return the exit code.
+
+    ``program`` is the name of the program and of its unit.
+    """
     try:
         if os.geteuid() != 0:
             raise PermissionRefused(f"{program} must be started by root", hint=f"systemctl start {program}")
@@ -27,7 +30,7 @@ def run(program: str, serve: Callable[[], None]) -> int:
 
             from enforcer.linux.files import room
         logging.basicConfig(level=logging.INFO, format=f"{program}: %(message)s", stream=sys.stderr)
-        room.tell_once()
+        room.install_log_filter()
         serve()
     except KeyboardInterrupt:
         return INTERRUPTED
@@ -38,7 +41,7 @@ def run(program: str, serve: Callable[[], None]) -> int:
         return int(error.exit_code)
     except OSError as error:
         sys.stderr.write(f"{program}: {error}\n")
-        room.wait_in_unit(error)
+        room.wait_for_space_in_unit(error)
         return int(Exit.FAILURE)
     return Exit.OK
 
@@ -57,7 +60,7 @@ def lock(program: str, path: Path) -> None:
 
 
 def is_locked(path: Path) -> bool:
-    """True while a process holds that lock."""
+    """Return True while a process holds that lock."""
     try:
         with path.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the administrator wants: files, rules, decisions. It imports the model only."""
+"""The administrator's policy: files, rules and decisions. It imports the model only."""

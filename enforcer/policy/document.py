@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One TOML file with the line of everything in it, and every problem found in it.
+"""A parsed TOML file, with the line of each key and all problems found in it.
 
-tomllib (Python 3.11) tells the line of a syntax error only; a wrong value must be found by hand in a file
-of two hundred lines. So the text is walked a second time by a scanner that knows just enough of TOML 1.0
-(https://toml.io/en/v1.0.0) to say where each key stands. It runs only on text that tomllib took; where the
-two should ever differ, the line falls back to that of the nearest enclosing table, and no value is
-affected.
+tomllib (Python 3.11) tells the line of a syntax error only; a wrong value must be found by hand in a file of two
+hundred lines. So the text is walked a second time by a scanner that knows just enough of TOML 1.0
+(https://toml.io/en/v1.0.0) to say where each key stands. It runs only on text that tomllib took; where the two should
+ever differ, the line falls back to that of the nearest enclosing table, and no value is affected.
 
-Problems are collected, never raised one by one: a policy that is fixed by five reloads is a policy that is
-not in force for five reloads.
+Problems are collected, never raised one by one: a policy that is fixed by five reloads is a policy that is not in force
+for five reloads.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ KeyPath = tuple[str | int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One mistake: where, what (a sentence without full stop), and what to do (the same)."""
+    """A problem in a file: its location, message and remedy. Both texts lack the full stop."""
 
     file: str
     line: int  # 1-based; 0 is the file as a whole
@@ -43,18 +42,21 @@ class Problem:
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}" if self.line else self.file
-        said = f"{where}: {self.message}." + (f" {self.remedy}." if self.remedy else "")
-        return said.replace("\n", "\\x0a")  # one line, also if it quotes several
+        description = f"{where}: {self.message}." + (f" {self.remedy}." if self.remedy else "")
+        return description.replace("\n", "\\x0a")  # one line, also if it quotes several
 
     def for_journal(self) -> str:
-        """Quote no private file to the journal, which has other readers. A daemon started by hand tells it all."""
-        if "JOURNAL_STREAM" not in os.environ or not self.line or _anybody_may_read(self.file):  # systemd.exec(5)
+        """Format the problem without quoting a private file, because the journal has other readers.
+
+        A daemon that was started by hand shows it all.
+        """
+        if "JOURNAL_STREAM" not in os.environ or not self.line or _is_world_readable(self.file):  # systemd.exec(5)
             return str(self)
         remedy = "As root, run enforcer config check and enforcer policy check"
         return str(Problem(self.file, self.line, "something is wrong here, and the file is private", remedy))
 
 
-def _anybody_may_read(file: str) -> bool:
+def _is_world_readable(file: str) -> bool:
     from pathlib import Path
 
     try:
@@ -84,10 +86,10 @@ class Document:
     data: dict[str, object]
     lines: dict[KeyPath, int]
     problems: list[Problem] = field(default_factory=list)
-    wrong: set[KeyPath] = field(default_factory=set)  # keys that have a problem: nothing may be concluded from them
+    bad_keys: set[KeyPath] = field(default_factory=set)  # keys that have a problem: nothing may be concluded from them
 
     def line(self, path: KeyPath) -> int:
-        """The line of ``path``, or of the nearest thing around it that has one; 1 at worst."""
+        """Return the line of ``path``, or of the nearest enclosing key that has one; 1 at worst."""
         while path:
             if path in self.lines:
                 return self.lines[path]
@@ -95,16 +97,18 @@ class Document:
         return 1
 
     def problem(self, path: KeyPath, message: str, remedy: str = "") -> None:
-        """Note a mistake at the line of ``path``."""
-        self.wrong.add(path)
-        if odd := pasted.first("".join(map(str, path[-1:])) + _text_at(self.data, path)):
-            message += f"; it has {pasted.named(odd)}"
+        """Record a problem at the line of ``path``."""
+        self.bad_keys.add(path)
+        if odd := pasted.find_first("".join(map(str, path[-1:])) + _text_at(self.data, path)):
+            message += f"; it has {pasted.describe_character(odd)}"
             fix = pasted.remedy(odd)
             remedy = f"{remedy}; or {fix}" if remedy and odd.isprintable() else fix.capitalize()
         self.problems.append(Problem(self.file, self.line(path), message, remedy))
 
 
-def pasted_values(document: Document, *, ascii_only: Collection[str], cleaned: Collection[str]) -> Iterator[Problem]:
+def pasted_value_warnings(
+    document: Document, *, ascii_only: Collection[str], cleaned: Collection[str]
+) -> Iterator[Problem]:
     """Warn of the characters that silently change a valid value.
 
     None can be meant in the sections ``ascii_only``. The readers of the keys ``cleaned`` drop them.
@@ -113,13 +117,16 @@ def pasted_values(document: Document, *, ascii_only: Collection[str], cleaned: C
         if (*path, 0) in document.lines or any(key in cleaned for key in path):  # a list's items come by themselves
             continue
         text = _text_at(document.data, path)
-        if odd := pasted.first(text) if path[0] in ascii_only else pasted.stray(text):
-            what = f"a value in [{path[0]}] has {pasted.named(odd)}"
+        if odd := pasted.find_first(text) if path[0] in ascii_only else pasted.find_stray(text):
+            what = f"a value in [{path[0]}] has {pasted.describe_character(odd)}"
             yield Problem(document.file, line, what, f"Unless that is meant, {pasted.remedy(odd)}")
 
 
 def _text_at(value: object, path: KeyPath) -> str:
-    """The string at ``path``, or the strings of the list there. One string can stand for a list."""
+    """Return the string at ``path``, or the joined strings of the list there.
+
+    One string can stand for a list.
+    """
     for key in path:
         if isinstance(value, dict):
             value = value.get(key)
@@ -129,10 +136,10 @@ def _text_at(value: object, path: KeyPath) -> str:
 
 
 def read_bytes(file: str, problems: list[Problem], *, euid: int | None = None) -> bytes | None:
-    """The content of ``file``; b"" for an empty file and for a link to /dev/null.
+    """Read a file; b"" for an empty file and for a link to /dev/null.
 
-    Returns None, with the problem noted, for whatever cannot or must not be read. ``euid`` is the effective
-    user whose view counts (default: ours): for root a file that anybody may write is no policy.
+    Returns None, with the problem noted, for whatever cannot or must not be read. ``euid`` is the effective user whose
+    view counts (default: ours): for root a file that anybody may write is no policy.
     """
     euid = os.geteuid() if euid is None else euid
     try:
@@ -179,11 +186,13 @@ def parse_bytes(content: bytes, file: str) -> Document:
         text = content.decode("utf-8-sig")  # editors of Windows begin a file with a byte-order mark
     except UnicodeDecodeError as error:  # its offsets count from after the mark
         line = error.object.count(b"\n", 0, error.start) + 1
-        odd = pasted.first(error.object[error.start : error.start + 1].decode("cp1252", "ignore"))
-        said = (
-            f"is not UTF-8: it seems to have {pasted.named(odd)} in an encoding of Windows" if odd else "is not UTF-8"
+        odd = pasted.find_first(error.object[error.start : error.start + 1].decode("cp1252", "ignore"))
+        description = (
+            f"is not UTF-8: it seems to have {pasted.describe_character(odd)} in an encoding of Windows"
+            if odd
+            else "is not UTF-8"
         )
-        document.problems.append(Problem(file, line, said, _SAVE_AS_UTF8))
+        document.problems.append(Problem(file, line, description, _SAVE_AS_UTF8))
         return document
     text = text.replace("\r\n", "\n")
     try:
@@ -220,8 +229,8 @@ def _with_pasted(problem: Problem, text: str) -> Problem:
             if not (quotes := [*re.finditer(f"[{pasted.QUOTES}]", lines[line - 1])]):
                 break
             odd, column = quotes[-1][0], quotes[-1].end()
-        said = f"is not TOML: column {column} has {pasted.named(odd)}"
-        return Problem(problem.file, line, said, pasted.remedy(odd).capitalize())
+        description = f"is not TOML: column {column} has {pasted.describe_character(odd)}"
+        return Problem(problem.file, line, description, pasted.remedy(odd).capitalize())
     return problem
 
 
@@ -236,8 +245,8 @@ def _syntax_error(message: str, text: str) -> tuple[str, int]:
     return message, 1
 
 
-class _Lost(Exception):
-    """The scanner met what it does not know. What it found so far stands."""
+class _UnknownSyntax(Exception):
+    """The scanner met syntax that it does not know. What it found so far stays valid."""
 
 
 class _Scanner:
@@ -259,7 +268,7 @@ class _Scanner:
                     table = self.header()
                 else:
                     self.pair(table)
-        except _Lost:
+        except _UnknownSyntax:
             pass
         return self.lines
 
@@ -280,7 +289,7 @@ class _Scanner:
     def expect(self, what: str) -> None:
         self.skip_blank()
         if not self.peek(what):
-            raise _Lost
+            raise _UnknownSyntax
         self.at += len(what)
 
     def note(self, path: KeyPath, line: int) -> None:
@@ -304,7 +313,7 @@ class _Scanner:
         return path
 
     def key(self) -> list[str]:
-        """One key, bare, quoted or dotted, as its parts."""
+        """Parse one key, bare, quoted or dotted, into its parts."""
         parts: list[str] = []
         while True:
             self.skip_blank()
@@ -316,7 +325,7 @@ class _Scanner:
             else:
                 found = _BARE_KEY.match(self.text, self.at)
                 if not found:
-                    raise _Lost
+                    raise _UnknownSyntax
                 parts.append(found[0])
                 self.at = found.end()
             self.skip_blank()
@@ -359,7 +368,7 @@ class _Scanner:
         else:
             found = _SCALAR.match(self.text, self.at)
             if not found:
-                raise _Lost
+                raise _UnknownSyntax
             self.at = found.end()
 
     def string(self) -> None:
@@ -368,7 +377,7 @@ class _Scanner:
             if found:
                 self.at = found.end()
                 return
-        raise _Lost
+        raise _UnknownSyntax
 
 
 _BLANK = re.compile(r"(?:[ \t\n]+|#[^\n]*)*")

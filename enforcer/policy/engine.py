@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Decisions, and the kernel tables that must agree with them. Pure: no clock, no file, no store.
+"""Policy decisions, and the kernel tables that must agree with them. No clock, file or store.
 
-``decide`` answers one intent; ``guards`` and ``kernel_fstypes`` say what the kernel may let through without
-asking. They are three views of one walk over the rules, so that a device that some caller could be refused is
-guarded, and a type that no rule names costs no upcall. A PERMIT for a guarded device (another caller would have
-been asked for a lease) is a matter of the ask; the table stays as it is.
+``decide`` answers one intent; ``decide_guard`` and ``kernel_fstypes`` determine what the kernel may let through without
+asking. They are three views of one walk over the rules, so that a device that some caller could be refused is guarded,
+and a type that no rule names costs no upcall. A PERMIT for a guarded device (another caller would have been asked for a
+lease) applies only to that request; the table stays as it is.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from enforcer.model.fenced_nodes import FencedNodes
 from enforcer.model.intent import Intent, Source
 from enforcer.policy.match import (
     NETWORK_LIKE,
-    Answer,
+    MatchResult,
+    candidate_rules,
     guards_a_part,
     match_device,
     match_rule,
-    rules_about,
-    rules_about_device,
-    rules_about_type,
+    rules_for_device,
+    rules_for_fstype,
 )
 from enforcer.policy.rules import (
     RULE_USES,
@@ -38,13 +38,13 @@ from enforcer.policy.rules import (
     RuleMode,
     RuleVerdict,
 )
-from enforcer.policy.words import Word
+from enforcer.policy.words import PolicyWord
 
 MULTIPATH_TARGET = "multipath"  # drivers/md/dm-mpath.c; ``fstype`` of a dm-load intent is its target type
 
 
-class PolicyVerdict(Word):
-    """What the policy says of a request."""
+class PolicyVerdict(PolicyWord):
+    """The policy's verdict on a request."""
 
     PERMIT = "pass"  # without a lease
     LEASE = "lease"  # permit it if the lease is ours
@@ -52,8 +52,8 @@ class PolicyVerdict(Word):
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
-    """What the cluster knows that the intent does not say."""
+class PolicyFacts:
+    """Facts about the cluster that a decision needs in addition to the intent."""
 
     seen_by: frozenset[str] = frozenset()  # other nodes that see one of the LUNs
     unresolved: str = ""  # why part of what the use touches could not be resolved, or empty
@@ -66,16 +66,16 @@ class Facts:
 
     @property
     def may_prove_private(self) -> bool:
-        """Tell whether it only waits for a round, or for its first reading."""
+        """True if the disk only waits for a round, or for its first reading."""
         return self.pending or (self.uncompared and not self.contested)
 
 
-NO_FACTS = Facts()
+NO_FACTS = PolicyFacts()
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What the policy says. In mode audit a REFUSE is reported and let through."""
+    """The policy's decision. In mode audit a REFUSE is reported and let through."""
 
     action: PolicyVerdict
     mode: RuleMode
@@ -95,14 +95,14 @@ class Decision:
 
     @property
     def strictness(self) -> int:
-        """Order for candidates: enforced refusals last."""
+        """The sort key for candidates: enforced refusals last."""
         if self.action is PolicyVerdict.PERMIT:
             return 0
         return 1 + (self.action is PolicyVerdict.REFUSE) + 2 * (self.mode is RuleMode.ENFORCE)
 
 
 @dataclass(frozen=True, slots=True)
-class Guarding:
+class DeviceGuard:
     """The entry of one device in the kernel table."""
 
     guarded: bool
@@ -115,16 +115,16 @@ class Guarding:
     enforced_by: Rule | None = None  # the first rule that enforces, although a default may be stricter
 
 
-class FsHandling(IntEnum):
-    """What the kernel does with a mount of a type that has no device; the numbers are the kernel table's."""
+class FstypeHandling(IntEnum):
+    """The kernel's handling of a mount of a type without a device, as numbered in its table."""
 
     PERMIT = 1
     ASK = 2  # and permit when the daemon is dead
     ASK_REFUSE_DEAD = 3  # and refuse when the daemon is dead
 
 
-def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
-    """The policy's answer to one intent; never raises."""
+def decide(policy: Policy, intent: Intent, facts: PolicyFacts = NO_FACTS) -> Decision:
+    """Return the policy's decision on one intent. Never raises."""
     device = intent.device
     if intent.kind is UseKind.UMOUNT:
         return _permit(policy, "an umount gives back and is never refused")
@@ -133,31 +133,31 @@ def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
     if intent.kind is UseKind.DM_LOAD and intent.fstype == MULTIPATH_TARGET:
         return _permit(policy, "a multipath map is a carrier; what uses the map is asked for")
     if device is None and (intent.dev is not None or facts.unresolved):
-        return _unknown(policy, facts.unresolved or f"device {intent.dev} could not be described")
+        return _decide_unknown(policy, facts.unresolved or f"device {intent.dev} could not be described")
     candidates: list[Decision] = []
     in_part = False
-    rules = rules_about(policy, intent)
-    for rule in _for_loop(rules, intent) if intent.kind is UseKind.LOOP else rules:
+    rules = candidate_rules(policy, intent)
+    for rule in _rules_for_loop(rules, intent) if intent.kind is UseKind.LOOP else rules:
         answer = match_rule(rule, intent)
-        if answer is not Answer.NO:
-            candidates.append(_by_rule(policy, rule, device, facts, intent.fstype))
-        if answer is Answer.YES:
+        if answer is not MatchResult.NO:
+            candidates.append(_decide_by_rule(policy, rule, device, facts, intent.fstype))
+        if answer is MatchResult.YES:
             break
         in_part = in_part or guards_a_part(rule, intent)
     else:
-        default = _by_default(policy, device, facts)
+        default = _decide_by_default(policy, device, facts)
         if not (in_part and default.default == "multi_attached"):  # the rule's lease is for all disks of the stack
             candidates.append(default)
     return max(candidates, key=lambda decision: decision.strictness)  # the first of equals
 
 
-def _for_loop(rules: Iterable[Rule], intent: Intent) -> Iterator[Rule]:
+def _rules_for_loop(rules: Iterable[Rule], intent: Intent) -> Iterator[Rule]:
     """Leave out each rule that lists only the writing open, if an earlier one has exempted that open."""
     opens, is_exempt = replace(intent, kind=UseKind.WRITE_OPEN), False
     for rule in rules:
         if UseKind.LOOP in rule.on or not is_exempt:
             yield rule
-        is_exempt |= match_rule(rule, opens) is Answer.YES
+        is_exempt |= match_rule(rule, opens) is MatchResult.YES
 
 
 def _permit(
@@ -168,7 +168,7 @@ def _permit(
     )
 
 
-def _unknown(policy: Policy, why: str) -> Decision:
+def _decide_unknown(policy: Policy, why: str) -> Decision:
     if policy.defaults.unknown is Implicit.PERMIT:
         return _permit(policy, why, default="unknown")
     return Decision(
@@ -181,8 +181,10 @@ def _unknown(policy: Policy, why: str) -> Decision:
     )
 
 
-def _by_rule(policy: Policy, rule: Rule, device: Device | None, facts: Facts, fstype: str = "") -> Decision:
-    """What a rule says once it is taken to match."""
+def _decide_by_rule(
+    policy: Policy, rule: Rule, device: Device | None, facts: PolicyFacts, fstype: str = ""
+) -> Decision:
+    """Return the decision of a rule that is taken to match."""
     if rule.mode is RuleMode.OFF:
         return _permit(policy, f"rule {rule.id} is off", rule=rule.id)
     action, nameless = PolicyVerdict.REFUSE, False
@@ -190,8 +192,8 @@ def _by_rule(policy: Policy, rule: Rule, device: Device | None, facts: Facts, fs
         reason = f"rule {rule.id} refuses it"
     elif device is None:
         reason = f"{fstype or 'the type'} lies on no device that a lease could be taken of"
-    elif _trouble(device, facts):
-        reason = _trouble(device, facts)
+    elif _lease_problem(device, facts):
+        reason = _lease_problem(device, facts)
     elif _may_be_shared(rule, device, facts):
         nameless = True
         why = f"{device.name} cannot be leased, because other nodes would know it by another name"
@@ -217,25 +219,25 @@ def _by_rule(policy: Policy, rule: Rule, device: Device | None, facts: Facts, fs
     )
 
 
-def _may_be_shared(rule: Rule, device: Device, facts: Facts) -> bool:
-    """True if a rule speaks of a disk that other nodes may see, and that each of them would call by another name.
+def _may_be_shared(rule: Rule, device: Device, facts: PolicyFacts) -> bool:
+    """Return True if a rule covers a disk that other nodes may see, each by another name.
 
-    A rule does so if it names the disk, or says that its disks are shared; ``multi_attached = false`` says not.
-    A mask for everything names nothing: such a rule must not refuse the scratch disk of a virtual machine.
+    A rule does so if it names the disk, or says that its disks are shared; ``multi_attached = false`` says not. A mask
+    for everything names nothing: such a rule must not refuse the scratch disk of a virtual machine.
     """
     if not device.unidentified or facts.alone or rule.multi_attached is False:
         return False
     naming = (mask for mask in rule.match.device if mask.removeprefix("/dev/").strip("*?"))
-    return bool(rule.multi_attached) or any(_means(rule, mask, device) for mask in naming)
+    return bool(rule.multi_attached) or any(_mask_may_match(rule, mask, device) for mask in naming)
 
 
-def _means(rule: Rule, mask: str, device: Device) -> bool:
-    """True if this one of the rule's masks may be why the rule is about the device."""
-    return match_device(replace(rule, match=replace(rule.match, device=(mask,))), device) is not Answer.NO
+def _mask_may_match(rule: Rule, mask: str, device: Device) -> bool:
+    """Return True if this mask of the rule may be why the rule matches the device."""
+    return match_device(replace(rule, match=replace(rule.match, device=(mask,))), device) is not MatchResult.NO
 
 
-def _trouble(device: Device, facts: Facts) -> str:
-    """Why no lease can be taken, by name, or empty."""
+def _lease_problem(device: Device, facts: PolicyFacts) -> str:
+    """Return why no lease of the device can be taken, with its name, or ""."""
     if device.problem:
         return f"{_name(device)} cannot be resolved: {device.problem}"
     if facts.unresolved:
@@ -247,8 +249,8 @@ def _name(device: Device) -> str:
     return device.aliases[0] if device.aliases else device.name
 
 
-def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision:
-    """What holds where no rule surely matched."""
+def _decide_by_default(policy: Policy, device: Device | None, facts: PolicyFacts) -> Decision:
+    """Return the decision where no rule surely matched."""
     defaults = policy.defaults
     if device is None:
         return _permit(policy, "no rule names a type without a device", default="implicit")
@@ -258,23 +260,23 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
         why = f"no rule matches, and {nodes} {'sees' if len(facts.seen_by) == 1 else 'see'} it too"
         if defaults.multi_attached is MultiAttached.PERMIT:
             return _permit(policy, why, default="multi_attached")
-        trouble = _trouble(device, facts)
+        problem = _lease_problem(device, facts)
         fenced = isinstance(facts.seen_by, FencedNodes)
-        lease = (defaults.multi_attached is MultiAttached.LEASE or fenced or by_content) and not trouble
+        lease = (defaults.multi_attached is MultiAttached.LEASE or fenced or by_content) and not problem
         why = f"no rule matches, and only fenced nodes see it too: {nodes}" if fenced else why
         if lease and facts.claimed_by:
             lease, why = False, f"no rule matches, and {min(facts.claimed_by)} has claimed it as its private disk"
         return Decision(
             PolicyVerdict.LEASE if lease else PolicyVerdict.REFUSE,
             RuleMode.AUDIT if defaults.multi_attached is MultiAttached.AUDIT else RuleMode.ENFORCE,
-            trouble or why,
+            problem or why,
             default="multi_attached",
             errno=errno.EBUSY,
             multi_attached=True,
             generation=policy.generation,
         )
     if device.problem and (device.unidentified or not device.resources):
-        return _unknown(policy, _trouble(device, facts))  # a rule may mean this very LUN: nobody can tell
+        return _decide_unknown(policy, _lease_problem(device, facts))  # a rule may mean this very LUN: nobody can tell
     if defaults.implicit is Implicit.REFUSE:
         return Decision(
             PolicyVerdict.REFUSE,
@@ -286,13 +288,13 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
         )
     is_unproven = facts.unproven or facts.uncompared or by_content
     if is_unproven and defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE):
-        trouble = _trouble(device, facts)
-        if facts.uncompared and not trouble:
-            trouble = "no rule matches, and it is not compared with the disks of the other nodes yet"
+        problem = _lease_problem(device, facts)
+        if facts.uncompared and not problem:
+            problem = "no rule matches, and it is not compared with the disks of the other nodes yet"
         return Decision(
-            PolicyVerdict.REFUSE if trouble else PolicyVerdict.LEASE,
+            PolicyVerdict.REFUSE if problem else PolicyVerdict.LEASE,
             RuleMode.ENFORCE,
-            trouble or "no rule matches, and it is not proven private",
+            problem or "no rule matches, and it is not proven private",
             default="multi_attached",
             errno=errno.EAGAIN if facts.pending or facts.uncompared else errno.EBUSY,
             generation=policy.generation,
@@ -300,20 +302,20 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
     return _permit(policy, "no rule matches", default="implicit")
 
 
-def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
-    """The kernel table's entry for one device, whoever may come to use it.
+def decide_guard(policy: Policy, device: Device, facts: PolicyFacts = NO_FACTS) -> DeviceGuard:
+    """Return the kernel table's entry for one device, whoever may come to use it.
 
     Guarded as soon as some intent on it could be anything but PERMIT; audit only if none could be refused.
     """
     if device.system:
-        return Guarding(False, reason=f"a system device is never guarded: {device.system}")
-    candidates = list(_possible(policy, device, facts))
+        return DeviceGuard(False, reason=f"a system device is never guarded: {device.system}")
+    candidates = list(_possible_decisions(policy, device, facts))
     strictest = max(candidates, key=lambda decision: decision.strictness)
     if strictest.action is PolicyVerdict.PERMIT:
-        return Guarding(False, rule=strictest.rule, default=strictest.default, reason=strictest.reason)
+        return DeviceGuard(False, rule=strictest.rule, default=strictest.default, reason=strictest.reason)
     nameless = (each.reason for each in candidates if each.nameless and each.mode is strictest.mode)
     enforcing = (policy.rule(each.rule) for each in candidates if each.rule and each.mode is RuleMode.ENFORCE)
-    return Guarding(
+    return DeviceGuard(
         True,
         errno=strictest.errno,
         audit=strictest.mode is RuleMode.AUDIT,
@@ -325,14 +327,14 @@ def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
     )
 
 
-def strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
+def strictest_guard(found: Iterable[DeviceGuard | None]) -> DeviceGuard | None:
     """Choose among the guards of several maps. Returns None if none of them is guarded."""
     guarded = (each for each in found if each and each.guarded)
     return min(guarded, key=lambda each: (each.audit, each.enforced_by is None), default=None)
 
 
-def guard_below(of_map: Guarding | None, of_disk: Guarding) -> Guarding:
-    """Say how a disk is guarded for a table of this map.
+def guard_for_disk_of_map(of_map: DeviceGuard | None, of_disk: DeviceGuard) -> DeviceGuard:
+    """Return how a disk is guarded for a table of this map.
 
     Only a rule of the map ends the trial of an audited disk. A default may guard the map just because the disk's own
     rule does not name it.
@@ -345,26 +347,34 @@ def guard_below(of_map: Guarding | None, of_disk: Guarding) -> Guarding:
     return of_disk
 
 
-def left_to_multi_attached(policy: Policy, device: Device, facts: Facts) -> bool:
-    """True if that default decides some use of a device, although a stricter rule may decide the others."""
-    return not device.system and any(each.default == "multi_attached" for each in _possible(policy, device, facts))
+def is_left_to_multi_attached(policy: Policy, device: Device, facts: PolicyFacts) -> bool:
+    """Return True if the default multi_attached decides some use of a device.
+
+    A stricter rule may decide the others.
+    """
+    return not device.system and any(
+        each.default == "multi_attached" for each in _possible_decisions(policy, device, facts)
+    )
 
 
 def copy_rule(policy: Policy, device: Device) -> Rule | None:
-    """Find the rule that calls a device a copy. Only the first one counts that surely fits it and wants a lease."""
-    reached = filter(None, (policy.rule(each.rule) for each in _possible(policy, device, NO_FACTS)))
+    """Find the rule that calls a device a copy.
+
+    Only the first one counts that surely matches it and wants a lease.
+    """
+    reached = filter(None, (policy.rule(each.rule) for each in _possible_decisions(policy, device, NO_FACTS)))
     leasing = (rule for rule in reached if rule.mode is not RuleMode.OFF and rule.verdict is not RuleVerdict.REFUSE)
-    first = next((rule for rule in leasing if match_device(rule, device) is Answer.YES), None)
+    first = next((rule for rule in leasing if match_device(rule, device) is MatchResult.YES), None)
     return first if first is not None and first.copy else None
 
 
-def under_guard(decision: Decision, guarding: Guarding, trouble: str = "") -> Decision:
-    """The decision for one use of a device that has this entry in the kernel's table.
+def apply_guard(decision: Decision, guarding: DeviceGuard, problem: str = "") -> Decision:
+    """Adjust the decision for one use to the device's entry in the kernel's table.
 
     A guarded device needs its lease for every use, also for those that no rule lists or that a rule lets pass.
-    ``trouble``: why no lease can be taken.
+    ``problem`` is why no lease can be taken.
     """
-    trouble = trouble or guarding.trouble
+    problem = problem or guarding.trouble
     if decision.action is PolicyVerdict.PERMIT and guarding.guarded:
         decision = replace(
             decision,
@@ -378,43 +388,42 @@ def under_guard(decision: Decision, guarding: Guarding, trouble: str = "") -> De
     if decision.action is not PolicyVerdict.PERMIT and guarding.guarded and not guarding.audit:
         # another rule enforces on this device, so the guard will: the record has to say so
         decision = decision if decision.mode is RuleMode.ENFORCE else replace(decision, mode=RuleMode.ENFORCE)
-    if decision.action is PolicyVerdict.LEASE and trouble:
-        decision = replace(decision, action=PolicyVerdict.REFUSE, reason=trouble)
+    if decision.action is PolicyVerdict.LEASE and problem:
+        decision = replace(decision, action=PolicyVerdict.REFUSE, reason=problem)
     return decision
 
 
-def _possible(policy: Policy, device: Device, facts: Facts) -> Iterator[Decision]:
-    """Every decision that some use of a device could get; at least one."""
+def _possible_decisions(policy: Policy, device: Device, facts: PolicyFacts) -> Iterator[Decision]:
+    """Yield every decision that some use of a device could get; at least one."""
     open_uses = set(RULE_USES)  # uses that no rule has surely decided yet
-    for rule in rules_about_device(policy, device):
+    for rule in rules_for_device(policy, device):
         about = match_device(rule, device)
-        if about is Answer.NO or not rule.on & open_uses:
+        if about is MatchResult.NO or not rule.on & open_uses:
             continue
-        yield _by_rule(policy, rule, device, facts)
-        if about is Answer.YES and not rule.is_narrow:
+        yield _decide_by_rule(policy, rule, device, facts)
+        if about is MatchResult.YES and not rule.is_narrow:
             open_uses -= rule.uses if UseKind.WRITE_OPEN in open_uses else rule.on
     if open_uses:
-        yield _by_default(policy, device, facts)
+        yield _decide_by_default(policy, device, facts)
 
 
-def kernel_fstypes(policy: Policy, nodev_types: Iterable[str]) -> dict[str, FsHandling]:
-    """How mounts of types without a device are handled, for the kernel table.
+def kernel_fstypes(policy: Policy, nodev_types: Iterable[str]) -> dict[str, FstypeHandling]:
+    """Return the handling of each type without a device, for the kernel table.
 
-    ``nodev_types`` are those that /proc/filesystems marks nodev. The network-like ones are always in the
-    answer, for their modules are loaded by the very mount that is asked about. A type that is not in the
-    answer is asked.
+    ``nodev_types`` are those that /proc/filesystems marks nodev. The network-like ones are always in the answer, for
+    their modules are loaded by the very mount that is asked about. A type that is not in the answer is asked.
     """
     return {fstype: _handling(policy, fstype) for fstype in sorted(NETWORK_LIKE.union(nodev_types))}
 
 
-def _handling(policy: Policy, fstype: str) -> FsHandling:
+def _handling(policy: Policy, fstype: str) -> FstypeHandling:
     modes: set[RuleMode] = set()
-    for rule in rules_about_type(policy, fstype):
+    for rule in rules_for_fstype(policy, fstype):
         modes.add(rule.mode)
-        if rule.match.subject.empty and not rule.match.target and not rule.match.source:
+        if rule.match.subject.is_empty and not rule.match.target and not rule.match.source:
             break  # it surely decides: later rules never see this type
     if not modes - {RuleMode.OFF}:
-        return FsHandling.PERMIT
+        return FstypeHandling.PERMIT
     if RuleMode.ENFORCE in modes or policy.defaults.on_daemon_dead is FailMode.REFUSE:
-        return FsHandling.ASK_REFUSE_DEAD
-    return FsHandling.ASK
+        return FstypeHandling.ASK_REFUSE_DEAD
+    return FstypeHandling.ASK

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Typed values out of a TOML table, with a located problem for every one that is not what it should be.
+"""Read typed values from a TOML table, and record a located problem for each invalid one.
 
-Each getter returns the default when the value is missing or wrong, so that the reader goes on and finds the
-next mistake; the caller never uses the result of a document that has problems. A key that nobody declared
-is a mistake: a misspelt ``fstypes`` that is silently ignored makes a rule wider than its author thinks.
+Each getter returns the default when the value is missing or wrong, so that the reader goes on and finds the next
+mistake; the caller never uses the result of a document that has problems. A key that nobody declared is a mistake: a
+misspelt ``fstypes`` that is silently ignored makes a rule wider than its author thinks.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ MISLEADING_ERRNOS = {
 
 
 def suggest(word: str, known: Iterable[str]) -> str:
-    """The remedy for an unknown word: the nearest known one, or all of them."""
+    """Return the remedy for an unknown word: the nearest known one, or all of them."""
     from difflib import get_close_matches  # needed only when something is wrong already
 
     names = sorted(known)
@@ -40,8 +40,11 @@ def suggest(word: str, known: Iterable[str]) -> str:
     return f'Did you mean "{near[0]}"' if near else "Known here: " + ", ".join(names)
 
 
-def _errno_meant(word: str) -> str:
-    """Names of errnos are so alike that one is near to any word. So only those are offered that suit a refusal."""
+def _suggest_errno(word: str) -> str:
+    """Suggest an errno that suits a refusal.
+
+    Only those are offered, because names of errnos are so alike that one is near to any word.
+    """
     if word.upper() in errno.errorcode.values() and word.upper() not in MISLEADING_ERRNOS:
         return f'Did you mean "{word.upper()}"'
     near = suggest(word.upper(), ("EBUSY", "EPERM", "EACCES"))
@@ -49,7 +52,7 @@ def _errno_meant(word: str) -> str:
 
 
 def parse_duration(text: str) -> float:
-    """Seconds of ``500ms``, ``20s``, ``1.5s`` or ``2min``. Raises ValueError."""
+    """Parse ``500ms``, ``20s``, ``1.5s`` or ``2min`` into seconds. Raises ValueError."""
     found = _DURATION.fullmatch(text)
     if not found:
         raise ValueError(f'"{text}" is not a duration')
@@ -57,7 +60,7 @@ def parse_duration(text: str) -> float:
 
 
 def show_duration(seconds: float) -> str:
-    """The shortest spelling that ``parse_duration`` reads back: ``0.5`` -> ``500ms``."""
+    """Format seconds in the shortest form that ``parse_duration`` reads: ``0.5`` -> ``500ms``."""
     if not math.isfinite(seconds) or seconds < 0:
         raise ValueError(f"{seconds} is not a duration")
     if 0 < seconds < 1:
@@ -66,12 +69,12 @@ def show_duration(seconds: float) -> str:
 
 
 def errno_number(name: str) -> int:
-    """The number of an errno by its name. Raises KeyError."""
+    """Return the number of an errno by its name. Raises KeyError."""
     return {text: number for number, text in errno.errorcode.items()}[name]
 
 
 def errno_name(number: int) -> str:
-    """The name of an errno, or its number where there is none."""
+    """Return the name of an errno, or its number if it has none."""
     return errno.errorcode.get(number, str(number))
 
 
@@ -89,7 +92,7 @@ def _type_name(value: object) -> str:
     return next((name for kind, name in _TYPE_NAMES if isinstance(value, kind)), "a date or time")
 
 
-class Fields:
+class TomlTable:
     """One table of a document. ``known`` are its keys, ``later`` those of a later version."""
 
     def __init__(
@@ -111,7 +114,7 @@ class Fields:
                 self.problem(key, f'unknown key "{key}"', suggest(key, self.known))
 
     def problem(self, key: str | int | tuple[str | int, ...], message: str, remedy: str = "") -> None:
-        """Note a mistake at ``key`` of this table (or at a path below it)."""
+        """Record a problem at ``key`` of this table, or at a path below it."""
         below = key if isinstance(key, tuple) else (key,)
         self.document.problem((*self.path, *below), message, remedy)
 
@@ -121,7 +124,7 @@ class Fields:
         return self.document.line(self.path)
 
     def has(self, key: str) -> bool:
-        """True if the file says anything for ``key``."""
+        """Return True if the file sets ``key``."""
         if key not in self.known:
             raise LookupError(f"{key} is read but not declared")  # our mistake, not the file's
         return key in self.data
@@ -131,7 +134,7 @@ class Fields:
         self.problem(key, f'"{name}" must be {wanted}, not {_type_name(value)}', f"Write {wanted}")
 
     def string(self, key: str, default: str = "") -> str:
-        """A string."""
+        """Read a string."""
         if not self.has(key):
             return default
         value = self.data[key]
@@ -140,12 +143,12 @@ class Fields:
             return default
         return value
 
-    def says(self, key: str, nothing: object) -> bool:
-        """True if the file has the key, and with another value than ``nothing``, which is as good as no key."""
-        return self.has(key) and self.data[key] != nothing
+    def has_value(self, key: str, empty: object) -> bool:
+        """Return True if the file sets the key to another value than ``empty``, which counts as unset."""
+        return self.has(key) and self.data[key] != empty
 
     def strings(self, key: str, default: tuple[str, ...] = (), *, one: bool = True) -> tuple[str, ...]:
-        """A list of strings that is not empty; with ``one`` a single string stands for a list of it."""
+        """Read a non-empty list of strings. With ``one``, a single string stands for a list of it."""
         if not self.has(key):
             return default
         value = self.data[key]
@@ -166,11 +169,14 @@ class Fields:
         return tuple(good)
 
     def any_strings(self, key: str) -> tuple[str, ...]:
-        """A string or a list of strings, which may be empty. Not for conditions: without any, all would match."""
-        return self.strings(key) if self.says(key, []) else ()
+        """Read a string or a list of strings, which may be empty.
+
+        It is not for conditions: without any, all would match.
+        """
+        return self.strings(key) if self.has_value(key, []) else ()
 
     def boolean(self, key: str) -> bool | None:
-        """A boolean, or None if the file says nothing."""
+        """Read a boolean; None if the key is not set."""
         if not self.has(key):
             return None
         value = self.data[key]
@@ -180,7 +186,7 @@ class Fields:
         return value
 
     def choice(self, key: str, choices: type[E], default: E, remedies: Mapping[str, str] | None = None) -> E:
-        """One word of an enumeration. ``remedies`` answers words that people try and that are no choice."""
+        """Read one value of an enumeration. ``remedies`` has advice for common wrong values."""
         if not self.has(key):
             return default
         value = self.data[key]
@@ -195,8 +201,8 @@ class Fields:
                 self.problem(key, f'"{key}" cannot be "{value}"', remedy)
         return default
 
-    def duration(self, key: str, default: float, *, least: float = 0.0, most: float) -> float:
-        """Seconds between ``least`` and ``most``."""
+    def duration(self, key: str, default: float, *, minimum: float = 0.0, maximum: float) -> float:
+        """Read a duration in seconds, between ``minimum`` and ``maximum``."""
         if not self.has(key):
             return default
         value = self.data[key]
@@ -209,14 +215,14 @@ class Fields:
         except ValueError as error:
             self.problem(key, str(error), 'Write a number and ms, s or min: "500ms", "20s", "2min"')
             return default
-        if not least <= seconds <= most:
-            span = f"{show_duration(least)} to {show_duration(most)}"
+        if not minimum <= seconds <= maximum:
+            span = f"{show_duration(minimum)} to {show_duration(maximum)}"
             self.problem(key, f'"{key}" is {value}, outside of {span}', f"Choose from {span}")
             return default
         return seconds
 
     def errno(self, key: str, default: int) -> int:
-        """An errno by its name (errno(3))."""
+        """Read an errno by its name (errno(3))."""
         if not self.has(key):
             return default
         value = self.data[key]
@@ -229,11 +235,11 @@ class Fields:
         try:
             return errno_number(value)
         except KeyError:
-            self.problem(key, f'"{value}" is not the name of an errno', _errno_meant(value))
+            self.problem(key, f'"{value}" is not the name of an errno', _suggest_errno(value))
             return default
 
-    def table(self, key: str, known: Iterable[str], later: Mapping[str, str] | None = None) -> Fields:
-        """A table below this one; an empty one if the file says nothing."""
+    def table(self, key: str, known: Iterable[str], later: Mapping[str, str] | None = None) -> TomlTable:
+        """Read a table below this one; an empty one if the key is not set."""
         data: dict[str, object] = {}
         if self.has(key):
             value = self.data[key]
@@ -241,4 +247,4 @@ class Fields:
                 data = value
             else:
                 self._wrong_type(key, value, "a table")
-        return Fields(self.document, (*self.path, key), data, known, later)
+        return TomlTable(self.document, (*self.path, key), data, known, later)

@@ -26,93 +26,93 @@ LISTS = frozenset({"device", "source", "target", "fstype", "transport"})  # cond
 _FEW = 8  # so many masks of a rule are compared sooner than left out
 
 #: For each condition the values that it is held against: several for a device, none if it cannot hold. None: not known.
-Known = Mapping[str, Collection[str] | None]
+KnownValues = Mapping[str, Collection[str] | None]
 
 
 class RuleIndex:
-    """All rules of a policy."""
+    """An index of all rules of a policy."""
 
     __slots__ = ("_always", "_by_id", "_files", "has_copies", "preparing", "refuses_loops", "umounts")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self._by_id: dict[str, Rule] = {}
-        self._files: dict[str, _File] = {}
+        self._files: dict[str, _ConditionIndex] = {}
         self._always: dict[int, Rule] = {}  # the rules without such a condition, by their places
         self.preparing: dict[int, Rule] = {}  # the rules that have something done before a mount, by their places
         self.umounts: list[Rule] = []  # the rules about umounts
         self.refuses_loops = False
         self.has_copies = False
-        for place, rule in enumerate(rules):
+        for position, rule in enumerate(rules):
             self.has_copies |= rule.copy
             self.refuses_loops |= rule.verdict is RuleVerdict.REFUSE and UseKind.LOOP in rule.on
             if rule.prepare:
-                self.preparing[place] = rule
+                self.preparing[position] = rule
             if rule.on_umount is not None:
                 self.umounts.append(rule)
             self._by_id.setdefault(rule.id, rule)
-            has = [name for name in CONDITIONS if _has(rule, name)]
+            has = [name for name in CONDITIONS if _has_condition(rule, name)]
             condition = next((name for name in has if not _has_wildcards(rule, name)), has[0] if has else None)
             if condition is None:
-                self._always[place] = rule
+                self._always[position] = rule
             else:
-                self._files.setdefault(condition, _File(condition)).add(place, rule)
+                self._files.setdefault(condition, _ConditionIndex(condition)).add(position, rule)
 
     def by_id(self, rule_id: str) -> Rule | None:
-        """The first rule of that id."""
+        """Return the first rule with that id."""
         return self._by_id.get(rule_id)
 
-    def about(self, known: Known) -> list[Rule]:
-        """The rules that may match, in their order.
+    def candidates(self, known: KnownValues) -> list[Rule]:
+        """List the rules that may match, in their order.
 
-        Of rules that must all say the same, because the value that would tell them apart is not known, there is only
-        the first. A rule with many masks comes with those that fit.
+        Of rules that must all decide alike, because the value that would distinguish them is not known, only the first
+        is listed. A rule with many masks comes with only those that match.
         """
         found = dict(self._always)
         for condition, file in self._files.items():
             found |= file.find(known.get(condition))
-        return [found[place] for place in sorted(found)]
+        return [found[position] for position in sorted(found)]
 
 
-class _File:
+class _ConditionIndex:
     """The rules that are filed under one condition."""
 
     def __init__(self, condition: str) -> None:
         self._condition = condition
         self._table: MaskTable[tuple[int, Rule, str]] = MaskTable()  # with the mask as it is written
-        self._fitting = lru_cache(maxsize=2048)(self._fits)  # a volume's activation and use ask for its nine names
+        self._fitting = lru_cache(maxsize=2048)(self._lookup)  # a volume's activation and use ask for its nine names
         self._first_alike: dict[object, tuple[int, Rule]] = {}
 
-    def add(self, place: int, rule: Rule) -> None:
+    def add(self, position: int, rule: Rule) -> None:
         for mask, written in _masks(rule, self._condition):
-            self._table.add(mask, (place, rule, written))
+            self._table.add(mask, (position, rule, written))
         if self._condition != "device":  # the names of a device are always known
-            self._first_alike.setdefault(all_but(rule, self._condition), (place, rule))
+            self._first_alike.setdefault(equivalence_key(rule, self._condition), (position, rule))
 
     def find(self, values: Collection[str] | None) -> dict[int, Rule]:
-        """The rules with a mask that fits one of the values, by their places."""
+        """Return the rules with a mask that matches one of the values, by their positions."""
         if values is None:
             return dict(self._first_alike.values())
         found: dict[int, Rule] = {}
         fitting: dict[int, dict[str, None]] = {}
         for value in values:
-            for place, rule, written in self._fitting(value):
-                found[place] = rule
-                fitting.setdefault(place, {})[written] = None
-        return {place: self._only(rule, fitting[place]) for place, rule in found.items()}
+            for position, rule, written in self._fitting(value):
+                found[position] = rule
+                fitting.setdefault(position, {})[written] = None
+        return {position: self._with_matching_masks(rule, fitting[position]) for position, rule in found.items()}
 
-    def _fits(self, value: str) -> tuple[tuple[int, Rule, str], ...]:
-        return tuple(self._table.fitting(value))
+    def _lookup(self, value: str) -> tuple[tuple[int, Rule, str], ...]:
+        return tuple(self._table.matching(value))
 
-    def _only(self, rule: Rule, fitting: Collection[str]) -> Rule:
-        """The rule without the masks that do not fit, if it has many."""
+    def _with_matching_masks(self, rule: Rule, fitting: Collection[str]) -> Rule:
+        """Return the rule without the masks that do not match, if it has many."""
         if self._condition not in LISTS or len(getattr(rule.match, self._condition)) <= _FEW:
             return rule
         less: dict[str, Any] = {self._condition: tuple(fitting)}
         return replace(rule, match=replace(rule.match, **less))
 
 
-def _has(rule: Rule, condition: str) -> bool:
-    """True if the condition names something. One that excludes a caller holds for nearly all others."""
+def _has_condition(rule: Rule, condition: str) -> bool:
+    """Return True if the condition names something. One that excludes a caller holds for most others."""
     if condition in LISTS:
         return bool(getattr(rule.match, condition))
     mask = getattr(rule.match.subject, condition)
@@ -120,15 +120,18 @@ def _has(rule: Rule, condition: str) -> bool:
 
 
 def _has_wildcards(rule: Rule, condition: str) -> bool:
-    """A transport counts as one, because it tells as few rules apart."""
+    """Return True if a condition has a wildcard.
+
+    A transport counts as one, because it distinguishes as few rules.
+    """
     return condition == "transport" or any(has_wildcard(mask) for mask, _ in _masks(rule, condition))
 
 
 def _masks(rule: Rule, condition: str) -> Iterator[tuple[str, str]]:
-    """The masks of a condition as they are compared, each with what stands in the rule."""
+    """Yield the masks of a condition as they are compared, each with its form in the rule."""
     if condition == "device":
         for written in rule.match.device:
-            meaning = spellings.meaning(written)
+            meaning = spellings.interpret_mask(written)
             yield from ((mask, written) for mask in (*meaning.surely, *meaning.perhaps))
     elif condition in LISTS:
         yield from ((mask, mask) for mask in getattr(rule.match, condition))
@@ -137,8 +140,11 @@ def _masks(rule: Rule, condition: str) -> Iterator[tuple[str, str]]:
         yield mask, mask
 
 
-def all_but(rule: Rule, condition: str = "") -> object:
-    """All that decides how strict a rule is with a request, but for one condition. Equal if two rules say the same."""
+def equivalence_key(rule: Rule, condition: str = "") -> object:
+    """Return a key of all that decides how strict a rule is, except for one condition.
+
+    It is equal for two rules that decide alike.
+    """
     match, others = rule.match, [name for name in CONDITIONS if name != condition]
     values = (tuple(getattr(match, name)) if name in LISTS else getattr(match.subject, name) for name in others)
     return frozenset(rule.on), rule.mode, rule.verdict, rule.multi_attached, *values

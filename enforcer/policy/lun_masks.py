@@ -22,32 +22,35 @@ class LunMasks:
 
     def __init__(self, entries: Iterable[str]) -> None:
         self.entries = tuple(entries)
-        self.masks = tuple(dict.fromkeys(mask for entry in self.entries for mask in spellings.of_luns(entry)))
+        self.masks = tuple(dict.fromkeys(mask for entry in self.entries for mask in spellings.lun_masks_of(entry)))
         self._wild = tuple(filter(spellings.WILDCARD.search, self.masks))
         self._whole = frozenset(self.masks).difference(self._wild)
 
     def __bool__(self) -> bool:
         return bool(self.entries)
 
-    def fit(self, name: str) -> bool:
-        """Tell whether an entry means the LUN with this name."""
+    def matches(self, name: str) -> bool:
+        """Return True if an entry means the LUN with this name."""
         return name in self._whole or any(fnmatchcase(name, mask) for mask in self._wild)
 
-    def fit_any(self, names: set[str]) -> bool:
-        return not self._whole.isdisjoint(names) or (bool(self._wild) and any(map(self.fit, names)))
+    def matches_any(self, names: set[str]) -> bool:
+        return not self._whole.isdisjoint(names) or (bool(self._wild) and any(map(self.matches, names)))
 
     def luns_among(self, devices: Iterable[Device]) -> set[str]:
         """Return the LUNs of these devices that an entry means, by whichever of their names."""
-        disks = (device for device in devices if not device.below and self.fit_any(lun_names(device)))
+        disks = (device for device in devices if not device.below and self.matches_any(lun_names(device)))
         return {each.lun for disk in disks for each in disk.resources}
 
 
 def lun_names(device: Device) -> set[str]:
     """Return all names of the LUNs of a device."""
-    return {each.lun for each in (*device.resources, *device.former)} | further_names(device)
+    return {each.lun for each in (*device.resources, *device.former)} | reported_wwns(device)
 
 
-def further_names(device: Device) -> set[str]:
-    """Return the WWNs that a disk reports. Of those of an NVMe namespace, multipath may prefer another than we do."""
+def reported_wwns(device: Device) -> set[str]:
+    """Return the WWNs that a disk reports.
+
+    Of those of an NVMe namespace, multipath may prefer another than we do.
+    """
     is_whole = not any(each.path for each in device.resources) and (device.carrier or not device.below)
     return {name for name in device.aliases if name.startswith(_WORLD_WIDE) and is_whole and not device.unidentified}

@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from enforcer.policy.masks import covers, ends, has_wildcard, pattern
+from enforcer.policy.masks import covers, has_wildcard, literal_ends, pattern
 
 Owner = TypeVar("Owner")
 
 
 @dataclass(slots=True)
-class _Wild(Generic[Owner]):
+class _WildcardMask(Generic[Owner]):
     """One mask with wildcards."""
 
     mask: str
@@ -27,42 +27,42 @@ class _Wild(Generic[Owner]):
 
 
 class MaskTable(Generic[Owner]):
-    """Masks as fnmatch(3) has them, and who has each of them."""
+    """A table of fnmatch(3) masks, each with its owners."""
 
     __slots__ = ("_by_end", "_by_head", "_whole", "_wild")
 
     def __init__(self) -> None:
         self._whole: dict[str, list[Owner]] = {}
-        self._wild: dict[str, _Wild[Owner]] = {}
-        self._by_head: _ByLength[Owner] = _ByLength()
-        self._by_end: _ByLength[Owner] = _ByLength()
+        self._wild: dict[str, _WildcardMask[Owner]] = {}
+        self._by_head: _MasksByAffix[Owner] = _MasksByAffix()
+        self._by_end: _MasksByAffix[Owner] = _MasksByAffix()
 
     def add(self, mask: str, owner: Owner) -> None:
-        """One more that has this mask."""
+        """Add an owner of this mask."""
         if not has_wildcard(mask):
             self._whole.setdefault(mask, []).append(owner)
             return
         if mask not in self._wild:
-            head, end = ends(mask)
-            wild = self._wild[mask] = _Wild(mask, None if mask == f"{head}*" else pattern(mask).match)
+            head, end = literal_ends(mask)
+            wild = self._wild[mask] = _WildcardMask(mask, None if mask == f"{head}*" else pattern(mask).match)
             if len(head) >= len(end):
                 self._by_head.add(head, wild)
             else:
                 self._by_end.add(end, wild)
         self._wild[mask].owners.append(owner)
 
-    def fitting(self, text: str) -> Iterator[Owner]:
-        """Who has a mask that fits the text; once for each such mask."""
+    def matching(self, text: str) -> Iterator[Owner]:
+        """Yield the owners of the masks that match the text; once for each such mask."""
         yield from self._whole.get(text, ())
         for length in self._by_head.lengths_in(text):
-            yield from self._by_head.fitting(text[:length], text)
+            yield from self._by_head.matching(text[:length], text)
         for length in self._by_end.lengths_in(text):
-            yield from self._by_end.fitting(text[-length:], text)
+            yield from self._by_end.matching(text[-length:], text)
 
     def covering(self, mask: str) -> Iterator[Owner]:
-        """Who has a mask that surely fits all that ``mask`` fits, in the sense of ``masks.covers``."""
+        """Yield the owners of the masks that cover ``mask``, in the sense of ``masks.covers``."""
         if not has_wildcard(mask):
-            yield from self.fitting(mask)
+            yield from self.matching(mask)
             return
         begins = (f"{mask[:length]}*" for length in self._by_head.lengths_in(mask))
         for wide in dict.fromkeys((mask, *begins)):
@@ -70,26 +70,26 @@ class MaskTable(Generic[Owner]):
                 yield from self._wild[wide].owners
 
 
-class _ByLength(Generic[Owner]):
+class _MasksByAffix(Generic[Owner]):
     """Masks by a text that they begin or end with."""
 
     __slots__ = ("_lengths", "_masks")
 
     def __init__(self) -> None:
-        self._masks: dict[str, list[_Wild[Owner]]] = {}
+        self._masks: dict[str, list[_WildcardMask[Owner]]] = {}
         self._lengths: list[int] = []  # of these texts, ascending
 
-    def add(self, part: str, wild: _Wild[Owner]) -> None:
+    def add(self, part: str, wild: _WildcardMask[Owner]) -> None:
         if len(part) not in self._lengths:
             insort(self._lengths, len(part))
         self._masks.setdefault(part, []).append(wild)
 
     def lengths_in(self, text: str) -> list[int]:
-        """The lengths of the parts that can stand in a text."""
+        """Return the lengths of the parts that are not longer than a text."""
         return self._lengths[: bisect_right(self._lengths, len(text))]
 
-    def fitting(self, part: str, text: str) -> Iterator[Owner]:
-        """Who has a mask with this part that fits the text."""
+    def matching(self, part: str, text: str) -> Iterator[Owner]:
+        """Yield the owners of the masks with this part that match the text."""
         for wild in self._masks.get(part, ()):
             if wild.fits is None or wild.fits(text):
                 yield from wild.owners

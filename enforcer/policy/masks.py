@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Masks that can never match, found before they guard nothing.
+"""Detect masks that can never match, before they leave a disk unguarded.
 
-A rule whose mask has a slip in it is the worst mistake there is: it looks like protection. Whatever can be
-known about the values that a mask will be held against is therefore held against the mask when the policy
-is read.
+A rule whose mask has a slip in it is the worst mistake there is: it looks like protection. Whatever can be known about
+the values that a mask will be held against is therefore held against the mask when the policy is read.
 """
 
 from __future__ import annotations
@@ -17,8 +16,8 @@ from enforcer.policy.checks import spellings
 
 COMM_LENGTH = 15  # TASK_COMM_LEN - 1, include/linux/sched.h
 
-Finding = tuple[str, str]  # what is wrong, and the remedy
-Check = Callable[[str], Finding | None]
+MaskProblem = tuple[str, str]  # what is wrong, and the remedy
+MaskCheck = Callable[[str], MaskProblem | None]
 
 _NAME_IT = 'Name the LUN, as in "wwn-0x5000c500*" or "vg:data"'
 _LINKS = {
@@ -29,34 +28,34 @@ _BRACKET = re.compile(r"\[!?\]?[^\]]*\]")
 
 
 def has_wildcard(glob: str) -> bool:
-    """True if a mask can match more than itself."""
+    """Return True if a mask can match more than itself."""
     return bool(spellings.WILDCARD.search(glob))
 
 
 @lru_cache(maxsize=1 << 15)
 def pattern(glob: str) -> re.Pattern[str]:
-    """A mask, compiled. A policy that is read again has most of the masks that it had before."""
+    """Compile a mask, with a cache. A policy that is read again has most of its earlier masks."""
     return re.compile(translate(glob))
 
 
-def ends(glob: str) -> tuple[str, str]:
-    """What each text that a mask fits begins with and ends with: what stands before and behind all wildcards."""
+def literal_ends(glob: str) -> tuple[str, str]:
+    """Return the literal text before a mask's first wildcard, and that after its last."""
     first = spellings.WILDCARD.search(glob)
     return (glob[: first.start()], re.split(r"[*?\[\]]", glob)[-1]) if first else (glob, glob)
 
 
 def without_brackets(glob: str) -> str:
-    """A mask with ``?`` for each ``[...]``."""
+    """Replace each ``[...]`` in a mask by ``?``."""
     return _BRACKET.sub("?", glob)
 
 
-def shortest(glob: str) -> int:
-    """The length of the shortest text that a mask matches, in characters."""
+def shortest_match_length(glob: str) -> int:
+    """Return the length of the shortest text that a mask matches, in characters."""
     return len(without_brackets(glob).replace("*", ""))
 
 
-def check_any(glob: str) -> Finding | None:
-    """What is wrong with a mask whatever it is held against."""
+def check_any(glob: str) -> MaskProblem | None:
+    """Check a mask for problems that do not depend on its key."""
     if not glob:
         return "an empty mask matches nothing", 'Leave the key out for "any", or write "*"'
     if glob != glob.strip() or not glob.isprintable():
@@ -70,12 +69,12 @@ def check_any(glob: str) -> Finding | None:
     return None
 
 
-def check_device(glob: str) -> Finding | None:
-    """Paths that are no device's, and links whose target only udev knows."""
+def check_device(glob: str) -> MaskProblem | None:
+    """Check a device mask for paths of no device, and for links whose target only udev knows."""
     if has_wildcard(glob[:1]) or not glob.startswith("/"):
         return None
     if glob.startswith(("/dev/disk/", "/dev/block/")):
-        if len(spellings.meaning(glob).surely) > 1:
+        if len(spellings.interpret_mask(glob).surely) > 1:
             return None
         remedy = _LINKS.get(glob.split("/")[3], _NAME_IT)
         return f'"{glob}" can never match: this link does not say which LUN it leads to', remedy
@@ -84,15 +83,15 @@ def check_device(glob: str) -> Finding | None:
     return None
 
 
-def check_fstype(glob: str) -> Finding | None:
-    """Filesystem types are the words of /proc/filesystems."""
+def check_fstype(glob: str) -> MaskProblem | None:
+    """Check a mask for a filesystem type, which is one word of /proc/filesystems."""
     if "/" in glob or " " in glob or "," in glob:
         return f'"{glob}" can never match: a type is one word', 'Write a list: ["ext4", "xfs"]'
     return None
 
 
-def check_target(glob: str) -> Finding | None:
-    """Mount points are absolute and normalized."""
+def check_target(glob: str) -> MaskProblem | None:
+    """Check a mask for a mount point, which is absolute and normalized."""
     if not glob.startswith(("/", "*", "?", "[")):
         return f'"{glob}" can never match: a mount point is an absolute path', f'Write "/{glob}"'
     if len(glob) > 1 and glob.endswith("/"):
@@ -102,8 +101,8 @@ def check_target(glob: str) -> Finding | None:
     return None
 
 
-def check_unit(glob: str) -> Finding | None:
-    """Names of systemd units have a suffix."""
+def check_unit(glob: str) -> MaskProblem | None:
+    """Check a mask for a systemd unit, whose name has a suffix."""
     if not has_wildcard(glob) and "." not in glob:
         return f'"{glob}" can never match: a unit has a suffix', f'Write "{glob}.service"'
     if "/" in glob:
@@ -114,8 +113,8 @@ def check_unit(glob: str) -> Finding | None:
     return None
 
 
-def check_exe(glob: str) -> Finding | None:
-    """Executables are absolute paths."""
+def check_exe(glob: str) -> MaskProblem | None:
+    """Check a mask for an executable, which is an absolute path."""
     if not glob.startswith(("/", "*", "?", "[")):
         return (
             f'"{glob}" can never match: an executable is an absolute path',
@@ -124,9 +123,9 @@ def check_exe(glob: str) -> Finding | None:
     return None
 
 
-def check_comm(glob: str) -> Finding | None:
-    """The kernel keeps fifteen characters of a command's name."""
-    if shortest(glob) > COMM_LENGTH:
+def check_comm(glob: str) -> MaskProblem | None:
+    """Check a mask for a command name, of which the kernel keeps fifteen characters."""
+    if shortest_match_length(glob) > COMM_LENGTH:
         return (
             f'"{glob}" can never match: the kernel keeps {COMM_LENGTH} characters of a command name',
             f'Write "{glob[:COMM_LENGTH]}", or use exe',
@@ -135,7 +134,10 @@ def check_comm(glob: str) -> Finding | None:
 
 
 def covers(wide: str, narrow: str) -> bool:
-    """True if ``wide`` surely matches all that ``narrow`` matches. False says nothing: it is for warnings."""
+    """Return True if ``wide`` surely matches all that ``narrow`` matches.
+
+    False proves nothing: it is for warnings.
+    """
     if wide in ("*", narrow):
         return True
     if not has_wildcard(narrow):

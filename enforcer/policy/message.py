@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The sentence that a refused caller reads: a template of the rule, filled in when the refusal is known.
+"""A rule's message template for refused callers, which is filled in when the refusal is known.
 
-The template is an administrator's, the values come from other people's processes and other nodes. So this
-is not ``str.format``: no attributes, no indexing, no format specifications, one pass, and a value is never
-looked into again. Values are escaped by whoever shows the text, for only they know where it goes.
+The template is an administrator's, the values come from other people's processes and other nodes. So this is not
+``str.format``: no attributes, no indexing, no format specifications, one pass, and a value is never looked into again.
+Values are escaped by whoever shows the text, for only they know where it goes.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ MAX_LENGTH = 400  # characters of a template: it is to fit on one line of a term
 UNKNOWN = "?"
 
 
-def problem_of(template: str) -> tuple[str, str] | None:
-    """What is wrong with a template and its remedy, or None if it can be rendered."""
+def template_problem(template: str) -> tuple[str, str] | None:
+    """Return a template's problem and its remedy, or None if it can be rendered."""
     if len(template) > MAX_LENGTH:
         return f"the message is longer than {MAX_LENGTH} characters", "Say it in one sentence"
     if not template.isprintable():
@@ -38,7 +38,7 @@ def problem_of(template: str) -> tuple[str, str] | None:
 
 
 def render(template: str, values: Mapping[str, str]) -> str:
-    """Fill in a template that ``problem_of`` found good; what has no value becomes ``?``."""
+    """Fill in a template that ``template_problem`` has accepted. A missing value becomes ``?``."""
     text: list[str] = []
     for literal, name, _, _ in Formatter().parse(template):
         text.append(literal)

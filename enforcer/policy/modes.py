@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The mode of a lease follows the use, never a rule: which uses may share a LUN with other nodes. Pure.
+"""Choose the mode of a lease: which uses may share a LUN with other nodes. No I/O.
+
+The mode follows the use, never a rule.
 
 Everything is exclusive but one thing: a cluster filesystem, mounted as such, whose lock manager keeps the nodes apart.
 The superblock says that it is one, and the caller's options may take it back: gfs2 with ``lockproto=lock_nolock`` or
@@ -28,7 +30,7 @@ DLM, O2CB = "dlm", "o2cb"
 
 @dataclass(frozen=True, slots=True)
 class ClusterFs:
-    """What the superblock of a cluster filesystem says. Strings come from the disk, escaped."""
+    """The superblock facts of a cluster filesystem. Strings come from the disk, escaped."""
 
     fstype: str
     stack: str  # "dlm", "o2cb", another stack's own name, or "" for a filesystem of one node
@@ -36,29 +38,34 @@ class ClusterFs:
     table: str = ""  # gfs2: the whole lock table, CLUSTER:NAME
 
 
-def is_candidate(kind: UseKind, fstype: str, program: str) -> bool:
-    """True if the use may be a shared one, so that the superblock is worth a look."""
+def may_be_shared_use(kind: UseKind, fstype: str, program: str) -> bool:
+    """Return True if the use may be a shared one, so that the superblock is worth reading."""
     return (kind is UseKind.MOUNT and fstype in TYPES) or (kind is UseKind.WRITE_OPEN and program in HEARTBEAT)
 
 
-def mode_of(
+def lease_mode_of(
     kind: UseKind, fstype: str, found: ClusterFs | None, options: Mapping[bytes, bytes] | None, program: str = ""
 ) -> Mode:
-    """CW for a cluster filesystem used as one, EX for everything else; the stack is the caller's to ask about.
+    """Return CW for a cluster filesystem that is used as one, and EX for everything else.
+
+    The caller has to check the cluster stack.
 
     ``options``: of the mount, the last of each name; None if they are not known. ``program``: path of the caller.
     """
-    if found is None or not found.stack or not is_candidate(kind, fstype, program):
+    if found is None or not found.stack or not may_be_shared_use(kind, fstype, program):
         return Mode.EX
     if kind is UseKind.WRITE_OPEN:
         return Mode.CW if (found.fstype, found.stack) == (OCFS2, O2CB) else Mode.EX
     if found.fstype != fstype or options is None:
         return Mode.EX
-    return Mode.CW if (_as_gfs2 if fstype == GFS2 else _as_ocfs2)(found, options) else Mode.EX
+    return Mode.CW if (_is_shared_gfs2 if fstype == GFS2 else _is_shared_ocfs2)(found, options) else Mode.EX
 
 
-def _as_gfs2(found: ClusterFs, options: Mapping[bytes, bytes]) -> bool:
-    """gfs2_lm_mount() and init_names(), fs/gfs2/ops_fstype.c: an option goes before what the superblock says."""
+def _is_shared_gfs2(found: ClusterFs, options: Mapping[bytes, bytes]) -> bool:
+    """Return True if the options keep gfs2's cluster locking.
+
+    An option overrides the superblock: gfs2_lm_mount() and init_names(), fs/gfs2/ops_fstype.c.
+    """
     return (
         options.get(b"lockproto", b"lock_dlm") == b"lock_dlm"
         and options.get(b"locktable", found.table.encode()) == found.table.encode()
@@ -66,7 +73,10 @@ def _as_gfs2(found: ClusterFs, options: Mapping[bytes, bytes]) -> bool:
     )
 
 
-def _as_ocfs2(found: ClusterFs, options: Mapping[bytes, bytes]) -> bool:
-    """ocfs2_verify_heartbeat() and ocfs2_mount_local(), fs/ocfs2/super.c. What heartbeat there is, mount.ocfs2 says."""
+def _is_shared_ocfs2(found: ClusterFs, options: Mapping[bytes, bytes]) -> bool:
+    """Return True if the options keep ocfs2's cluster locking and heartbeat.
+
+    See ocfs2_verify_heartbeat() and ocfs2_mount_local(), fs/ocfs2/super.c. mount.ocfs2 passes the kind of heartbeat.
+    """
     wanted = {b"local", b"global"} if found.stack == O2CB else {b"none"}
     return b"nocluster" not in options and options.get(b"heartbeat") in wanted

@@ -6,7 +6,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
-from enforcer.policy.masks import ends, has_wildcard, pattern
+from enforcer.policy.masks import has_wildcard, literal_ends, pattern
 
 
 class NameTable:
@@ -19,26 +19,26 @@ class NameTable:
         self._sorted = sorted(self._names)
         self._backwards = sorted(name[::-1] for name in self._names)
 
-    def fitting(self, mask: str) -> Iterator[str]:
-        """The names that a mask fits, sorted."""
+    def matching(self, mask: str) -> Iterator[str]:
+        """Yield the names that a mask matches, sorted."""
         if not has_wildcard(mask):
             yield from {mask} & self._names
             return
-        head, end = ends(mask)
+        head, end = literal_ends(mask)
         fits = None if mask == f"{head}*" else pattern(mask).match
-        near = self.beginning(head) if len(head) >= len(end) else self._ending(end)
+        near = self.starting_with(head) if len(head) >= len(end) else self._ending_with(end)
         yield from (name for name in near if fits is None or fits(name))
 
-    def beginning(self, head: str) -> Iterator[str]:
-        """The names that begin with ``head``."""
-        return _beginning(self._sorted, head)
+    def starting_with(self, head: str) -> Iterator[str]:
+        """Yield the names that start with ``head``."""
+        return _with_prefix(self._sorted, head)
 
-    def _ending(self, end: str) -> Iterator[str]:
-        return iter(sorted(name[::-1] for name in _beginning(self._backwards, end[::-1])))
+    def _ending_with(self, end: str) -> Iterator[str]:
+        return iter(sorted(name[::-1] for name in _with_prefix(self._backwards, end[::-1])))
 
 
-def _beginning(texts: list[str], head: str) -> Iterator[str]:
-    for place in range(bisect_left(texts, head), len(texts)):
-        if not texts[place].startswith(head):
+def _with_prefix(texts: list[str], head: str) -> Iterator[str]:
+    for position in range(bisect_left(texts, head), len(texts)):
+        if not texts[position].startswith(head):
             return
-        yield texts[place]
+        yield texts[position]

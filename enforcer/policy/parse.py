@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Policy files into a Policy: all of them or none, and every mistake in all of them at once.
+"""Parse policy files into a Policy: all of them or none, with all problems reported at once.
 
-Drop-ins work as those of systemd do: of files with one name the one in the later directory counts, an empty
-one or a link to /dev/null hides the earlier; what is left is read in the order of names. Only
-``NN-name.toml`` is policy. Any other name that ends in .toml is an error, for a rule in a file that nobody
-reads looks like protection; names with other endings (.rpmsave, .example, README.md) are no policy and are
-passed over.
+Drop-ins work as those of systemd do: of files with one name the one in the later directory counts, an empty one or a
+link to /dev/null hides the earlier; what is left is read in the order of names. Only ``NN-name.toml`` is policy. Any
+other name that ends in .toml is an error, for a rule in a file that nobody reads looks like protection; names with
+other endings (.rpmsave, .example, README.md) are no policy and are passed over.
 
-[defaults] may stand in several files. As with rules the first that says a key decides, so the shipped
-90-default.toml is what holds when the administrator says nothing.
+[defaults] may stand in several files. As with rules the first that says a key decides, so the shipped 90-default.toml
+is what holds when the administrator says nothing.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ from enforcer.linux.presence import exists
 from enforcer.model.disks.resource import TRANSPORTS, UseKind
 from enforcer.policy import masks, steps
 from enforcer.policy.document import Document, KeyPath, LocatedErrors, Problem, parse_bytes, read_bytes
-from enforcer.policy.fields import Fields, show_duration, suggest
-from enforcer.policy.message import problem_of
+from enforcer.policy.fields import TomlTable, show_duration, suggest
+from enforcer.policy.message import template_problem
 from enforcer.policy.rules import (
     ANYBODY,
     MAX_DEADLINE_S,
@@ -39,11 +38,11 @@ from enforcer.policy.rules import (
     Policy,
     Rule,
     RuleMode,
+    RuleSubject,
     RuleVerdict,
     SiteMode,
-    Subject,
     UidMask,
-    only_recording,
+    as_audit_only,
 )
 
 DIRECTORIES = ("/usr/lib/enforcer/policy.d", "/etc/enforcer/policy.d")
@@ -101,11 +100,11 @@ class PolicyErrors(LocatedErrors):
 
 
 def policy_files(places: Iterable[str | Path], problems: list[Problem], *, named: bool = False) -> list[str]:
-    """The files that make the policy, in order, masked ones included only by their mask.
+    """List the files of the policy, in order. Of a masked file, only its mask is listed.
 
-    A place is a directory of drop-ins, or one file, which is taken whatever its name. A directory that does
-    not exist is passed over, unless none exists, and one may be empty. ``named`` is for places that somebody
-    has just typed: then each must hold a file, because "no mistakes" would be said of nothing.
+    A place is a directory of drop-ins, or one file, which is taken whatever its name. A directory that does not exist
+    is passed over, unless none exists, and one may be empty. ``named`` is for places that somebody has just typed: then
+    each must hold a file, because "no mistakes" would be said of nothing.
     """
     chosen: dict[str, str] = {}
     asked: list[str] = []
@@ -156,7 +155,7 @@ def load(
 
     ``named``: see ``policy_files``. ``euid`` is the user whose trust in the files is meant, in tests; ours by default.
     """
-    return of_contents(*read(places, named=named, euid=euid), generation=generation)
+    return from_contents(*read(places, named=named, euid=euid), generation=generation)
 
 
 def read(
@@ -168,22 +167,22 @@ def read(
     return {file: content for file, content in found if content}, problems
 
 
-def of_contents(contents: Mapping[str, bytes], problems: Iterable[Problem] = (), *, generation: int = 0) -> Policy:
+def from_contents(contents: Mapping[str, bytes], problems: Iterable[Problem] = (), *, generation: int = 0) -> Policy:
     """Make a policy of files that have been read, in this order. Raises PolicyErrors, also for ``problems``."""
     return _build([parse_bytes(content, file) for file, content in contents.items()], [*problems], generation)
 
 
 def parse(content: bytes | str, file: str = "<policy>", *, generation: int = 0) -> Policy:
-    """One text as a whole policy. Raises PolicyErrors."""
+    """Parse one text as a whole policy. Raises PolicyErrors."""
     data = content.encode("utf-8", "surrogatepass") if isinstance(content, str) else content
     return _build([parse_bytes(data, file)], [], generation)
 
 
 def _build(documents: Sequence[Document], problems: list[Problem], generation: int) -> Policy:
-    rules: list[tuple[Rule, Fields]] = []
-    tables: list[Fields] = []
+    rules: list[tuple[Rule, TomlTable]] = []
+    tables: list[TomlTable] = []
     for document in documents:
-        top = Fields(document, (), document.data, KEYS[""])
+        top = TomlTable(document, (), document.data, KEYS[""])
         tables.append(top.table("defaults", KEYS["defaults"]))
         rules += _rules(top)
     defaults, all_audit = Defaults(), ""
@@ -191,7 +190,7 @@ def _build(documents: Sequence[Document], problems: list[Problem], generation: i
         defaults = _defaults(table, defaults)
         if table.has("mode"):
             audit = table.choice("mode", SiteMode, SiteMode.ENFORCE) is SiteMode.AUDIT
-            all_audit = _place(table, "mode") if audit else ""
+            all_audit = _key_location(table, "mode") if audit else ""
     _check_ids(rules)
     for rule, fields in rules:
         if rule.wait_s > defaults.deadline_s:
@@ -208,13 +207,13 @@ def _build(documents: Sequence[Document], problems: list[Problem], generation: i
         files=tuple(document.file for document in documents),
         all_audit=all_audit,
         key_lines=_key_lines(documents, rules),
-        on_deadline_at=tuple(_place(table, "on_deadline") for table in tables if table.has("on_deadline")),
+        on_deadline_at=tuple(_key_location(table, "on_deadline") for table in tables if table.has("on_deadline")),
     )
-    return only_recording(policy) if all_audit else policy
+    return as_audit_only(policy) if all_audit else policy
 
 
-def _key_lines(documents: Sequence[Document], rules: Sequence[tuple[Rule, Fields]]) -> dict[KeyPath, int]:
-    """The line of everything in each rule, with the rule's id in the place of ``"rule", index``."""
+def _key_lines(documents: Sequence[Document], rules: Sequence[tuple[Rule, TomlTable]]) -> dict[KeyPath, int]:
+    """Return the line of each key of each rule, with the rule's id in place of ``"rule", index``."""
     ids = {(rule.file, fields.path): rule.id for rule, fields in rules}
     return {
         (rule_id, *path[2:]): line
@@ -224,39 +223,39 @@ def _key_lines(documents: Sequence[Document], rules: Sequence[tuple[Rule, Fields
     }
 
 
-def _place(defaults: Fields, key: str) -> str:
+def _key_location(defaults: TomlTable, key: str) -> str:
     return f"{defaults.document.file}:{defaults.document.line(('defaults', key))}"
 
 
-def _defaults(table: Fields, base: Defaults) -> Defaults:
+def _defaults(table: TomlTable, base: Defaults) -> Defaults:
     return Defaults(
         implicit=table.choice("implicit", Implicit, base.implicit),
         multi_attached=table.choice("multi_attached", MultiAttached, base.multi_attached),
         unknown=table.choice("unknown", Implicit, base.unknown),
         on_deadline=table.choice("on_deadline", FailMode, base.on_deadline, _FAIL_REMEDIES),
         on_daemon_dead=table.choice("on_daemon_dead", FailMode, base.on_daemon_dead, _FAIL_REMEDIES),
-        deadline_s=table.duration("deadline", base.deadline_s, least=MIN_DEADLINE_S, most=MAX_DEADLINE_S),
+        deadline_s=table.duration("deadline", base.deadline_s, minimum=MIN_DEADLINE_S, maximum=MAX_DEADLINE_S),
     )
 
 
-def _rules(top: Fields) -> list[tuple[Rule, Fields]]:
+def _rules(top: TomlTable) -> list[tuple[Rule, TomlTable]]:
     if not top.has("rule"):
         return []
     value = top.data["rule"]
     if not isinstance(value, list):
         top.problem("rule", '"rule" is not a list of tables', "Write [[rule]] with two brackets on each side")
         return []
-    result: list[tuple[Rule, Fields]] = []
+    result: list[tuple[Rule, TomlTable]] = []
     for index, data in enumerate(value):
         if isinstance(data, dict):
-            fields = Fields(top.document, ("rule", index), data, KEYS["rule"], LATER_KEYS)
+            fields = TomlTable(top.document, ("rule", index), data, KEYS["rule"], LATER_KEYS)
             result.append((_rule(fields), fields))
         else:
             top.problem(("rule", index), "a rule must be a table", "Write [[rule]] and its keys below it")
     return result
 
 
-def _rule(fields: Fields) -> Rule:
+def _rule(fields: TomlTable) -> Rule:
     identity = fields.string("id")
     if not fields.has("id"):
         fields.problem("id", "the rule has no id", 'Write id = "..."; verdicts name it')
@@ -264,7 +263,7 @@ def _rule(fields: Fields) -> Rule:
         remedy = "Use up to 64 letters, digits, dots, dashes and underscores, a letter or digit first"
         fields.problem("id", f"{identity!r} is not an id", remedy)
     message = fields.string("message")
-    finding = problem_of(message)
+    finding = template_problem(message)
     if finding:
         fields.problem("message", *finding)
     rule = Rule(
@@ -274,7 +273,7 @@ def _rule(fields: Fields) -> Rule:
         match=_match(fields.table("match", KEYS["rule.match"])),
         verdict=fields.choice("verdict", RuleVerdict, RuleVerdict.LEASE, _VERDICT_REMEDIES),
         errno=fields.errno("errno", errno.EBUSY),
-        wait_s=(wait_s := fields.duration("wait", 0.0, most=MAX_DEADLINE_S)),
+        wait_s=(wait_s := fields.duration("wait", 0.0, maximum=MAX_DEADLINE_S)),
         never_waits=fields.has("wait") and not wait_s,
         message=message,
         multi_attached=fields.boolean("multi_attached"),
@@ -283,17 +282,17 @@ def _rule(fields: Fields) -> Rule:
         prepare=steps.read(fields),
         undo_after_use=fields.boolean("undo_after_use"),
         on_umount=fields.choice("on_umount", OnUmount, OnUmount.REPORT) if fields.has("on_umount") else None,
-        on_mounted=steps.program(fields, "on_mounted", steps.EVENT_NAMES),
-        on_gone=steps.program(fields, "on_gone", steps.EVENT_NAMES),
+        on_mounted=steps.read_program(fields, "on_mounted", steps.EVENT_NAMES),
+        on_gone=steps.read_program(fields, "on_gone", steps.EVENT_NAMES),
         read_beside_writer=bool(fields.boolean("read_beside_writer")),
         pool_lease=fields.boolean("pool_lease") is not False,
         copy=bool(fields.boolean("copy")),
     )
-    _check_sense(rule, fields)
+    _check_consistency(rule, fields)
     return rule
 
 
-def _on(fields: Fields) -> frozenset[UseKind]:
+def _on(fields: TomlTable) -> frozenset[UseKind]:
     words = [str(kind) for kind in RULE_USES]
     if not fields.has("on"):
         fields.problem("on", 'the rule has no "on"', "Say which uses it is about: " + ", ".join(words))
@@ -312,7 +311,7 @@ def _on(fields: Fields) -> frozenset[UseKind]:
     return frozenset(kinds)
 
 
-def _match(fields: Fields) -> Match:
+def _match(fields: TomlTable) -> Match:
     return Match(
         device=_masks(fields, "device", masks.check_device),
         fstype=_masks(fields, "fstype", masks.check_fstype),
@@ -323,8 +322,8 @@ def _match(fields: Fields) -> Match:
     )
 
 
-def transports(fields: Fields, known: Sequence[str] = TRANSPORTS) -> tuple[str, ...]:
-    """The words of the key ``transport``. Notes a problem for each that is not known."""
+def transports(fields: TomlTable, known: Sequence[str] = TRANSPORTS) -> tuple[str, ...]:
+    """Read the key ``transport``, and record a problem for each unknown value."""
     words = fields.strings("transport")
     for index, word in enumerate(words):
         if word not in known:
@@ -333,8 +332,8 @@ def transports(fields: Fields, known: Sequence[str] = TRANSPORTS) -> tuple[str, 
     return words
 
 
-def _masks(fields: Fields, key: str, check: masks.Check | None) -> tuple[str, ...]:
-    """The masks of one key of ``match``. Notes a problem for each that is wrong."""
+def _masks(fields: TomlTable, key: str, check: masks.MaskCheck | None) -> tuple[str, ...]:
+    """Read the masks of one key of ``match``, and record a problem for each invalid one."""
     globs = fields.strings(key)
     for index, glob in enumerate(globs):
         finding = masks.check_any(glob) or (check(glob) if check else None)
@@ -349,8 +348,8 @@ def _masks(fields: Fields, key: str, check: masks.Check | None) -> tuple[str, ..
     return () if "*" in globs and key != "source" else globs
 
 
-def _subject(fields: Fields) -> Subject:
-    return Subject(
+def _subject(fields: TomlTable) -> RuleSubject:
+    return RuleSubject(
         unit=_subject_mask(fields, "unit", masks.check_unit),
         uid=_uid(fields),
         exe=_subject_mask(fields, "exe", masks.check_exe),
@@ -358,7 +357,7 @@ def _subject(fields: Fields) -> Subject:
     )
 
 
-def _subject_mask(fields: Fields, key: str, check: masks.Check) -> Mask | None:
+def _subject_mask(fields: TomlTable, key: str, check: masks.MaskCheck) -> Mask | None:
     if not fields.has(key):
         return None
     text = fields.string(key, "*")
@@ -371,7 +370,7 @@ def _subject_mask(fields: Fields, key: str, check: masks.Check) -> Mask | None:
     return None if mask == Mask("*") else mask
 
 
-def _uid(fields: Fields) -> UidMask | None:
+def _uid(fields: TomlTable) -> UidMask | None:
     if not fields.has("uid"):
         return None
     value = fields.data["uid"]
@@ -385,8 +384,8 @@ def _uid(fields: Fields) -> UidMask | None:
     return UidMask(value, negate)
 
 
-def _check_sense(rule: Rule, fields: Fields) -> None:
-    """Conditions that exclude each other, so that the rule could never match."""
+def _check_consistency(rule: Rule, fields: TomlTable) -> None:
+    """Record a problem for conditions that exclude each other, and for keys without effect."""
     match = rule.match
     if match.source and match.needs_device:
         other = "device" if match.device else "transport"
@@ -400,7 +399,7 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
         if value and rule.on and not rule.on & {UseKind.MOUNT, UseKind.UMOUNT}:
             what = f'"{key}" is a condition on mounts, but "on" has no mount'
             fields.problem(("match", key), what, f'Add "mount" to on, or remove {key}')
-    if fields.says("prepare", []) and rule.on and UseKind.MOUNT not in rule.on:
+    if fields.has_value("prepare", []) and rule.on and UseKind.MOUNT not in rule.on:
         what = '"prepare" is for mounts, but "on" has no mount'
         fields.problem("prepare", what, 'Add "mount" to on, or remove prepare')
     mounts = UseKind.MOUNT in rule.on or not rule.on
@@ -413,14 +412,14 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
         fields.problem("copy", '"copy" has no effect: the rule leases no device', about_disks)
     if not rule.pool_lease and leases_nothing:
         fields.problem("pool_lease", '"pool_lease" has no effect: the rule leases no device', about_disks)
-    if rule.undo_after_use and not fields.says("prepare", []):
+    if rule.undo_after_use and not fields.has_value("prepare", []):
         fields.problem("undo_after_use", '"undo_after_use" without "prepare" takes nothing back', "Remove it")
     if match.source and rule.on - {UseKind.MOUNT, UseKind.UMOUNT}:
         what = '"source" is a condition on mounts, but "on" has other uses too'
         fields.problem("on", what, 'Write on = ["mount"]; make another rule for the rest')
 
 
-def _check_ids(rules: Iterable[tuple[Rule, Fields]]) -> None:
+def _check_ids(rules: Iterable[tuple[Rule, TomlTable]]) -> None:
     first: dict[str, Rule] = {}
     for rule, fields in rules:
         other = first.setdefault(rule.id, rule)
@@ -429,5 +428,5 @@ def _check_ids(rules: Iterable[tuple[Rule, Fields]]) -> None:
 
 
 def with_generation(policy: Policy, generation: int) -> Policy:
-    """The same policy under another generation number."""
+    """Return the same policy under another generation number."""
     return replace(policy, generation=generation)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Programs that rules name and that this node would not run. Only notes: a policy may be written on another machine."""
+"""Notes about programs that rules name and that this node would not run.
+
+They are only notes, because a policy may be written on another machine.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,17 @@ from enforcer.policy.rules import Policy, Rule
 
 
 def notes(policy: Policy) -> tuple[Problem, ...]:
-    """One for each program of each rule."""
+    """Return one note for each untrusted program of each rule."""
     named = [(rule, path) for rule in policy.rules for path in dict.fromkeys(_programs(rule))]
     if not named:
         return ()
-    from enforcer.linux.processes.trusted_programs import untrusted  # it takes a while to load
+    from enforcer.linux.processes.trusted_programs import untrusted_reason  # it takes a while to load
 
     remedy = "Install it on each node, writable for root alone"
     return tuple(
         Problem(rule.file, rule.line, f"rule {rule.id}: {path} {why}, so it is not run here", remedy)
         for rule, path in named
-        if (why := untrusted(path))
+        if (why := untrusted_reason(path))
     )
 
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One rule as data: its conditions and its verdict. ``rules.py`` makes a policy of many, and exports these names too.
+"""One rule as data: its conditions and its verdict.
+
+``rules.py`` makes a policy of many, and exports these names too.
 
 Masks are shell globs as in fnmatch(3) without FNM_PATHNAME: ``*`` crosses a slash, case counts.
 """
@@ -12,30 +14,30 @@ from enum import StrEnum
 from fnmatch import fnmatchcase
 
 from enforcer.model.disks.resource import UseKind
-from enforcer.policy.steps import Step
-from enforcer.policy.words import Word
+from enforcer.policy.steps import PrepareStep
+from enforcer.policy.words import PolicyWord
 
 # What ``on`` may hold. An umount is never refused: it gives back what others wait for.
 RULE_USES = tuple(kind for kind in UseKind if kind is not UseKind.UMOUNT)
 
 
 class RuleMode(StrEnum):
-    """What a rule does when it decides."""
+    """The mode in which a rule decides."""
 
     ENFORCE = "enforce"
     AUDIT = "audit"  # asks the store and reports what enforce would have done; refuses nothing
     OFF = "off"  # lets through, and no later rule is asked
 
 
-class RuleVerdict(Word):
-    """What a rule wants."""
+class RuleVerdict(PolicyWord):
+    """The verdict that a rule gives."""
 
     LEASE = "lease"  # permitted for whoever gets the lease
     REFUSE = "deny"  # whoever asks
 
 
 class OnUmount(StrEnum):
-    """What is done about who is in the way of an umount. The umount itself is never refused."""
+    """The action against the blockers of an umount. The umount itself is never refused."""
 
     REPORT = "report"  # say who it is
     STOP = "stop"  # have them stopped by who manages them
@@ -50,7 +52,7 @@ class Mask:
     negate: bool = False
 
     def matches(self, value: str) -> bool:
-        """True if ``value`` is meant."""
+        """Return True if ``value`` matches."""
         return fnmatchcase(value, self.glob) is not self.negate
 
     def __str__(self) -> str:
@@ -65,7 +67,7 @@ class UidMask:
     negate: bool = False
 
     def matches(self, value: int) -> bool:
-        """True if ``value`` is meant."""
+        """Return True if ``value`` matches."""
         return (value == self.uid) is not self.negate
 
     def __str__(self) -> str:
@@ -73,8 +75,8 @@ class UidMask:
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
-    """Who asks; every condition given must hold. None is no condition."""
+class RuleSubject:
+    """A rule's conditions on the caller. Every one given must hold; None is no condition."""
 
     unit: Mask | None = None
     uid: UidMask | None = None
@@ -82,23 +84,23 @@ class Subject:
     comm: Mask | None = None
 
     @property
-    def empty(self) -> bool:
+    def is_empty(self) -> bool:
         """True if it means everybody."""
         return self == ANYBODY
 
 
-ANYBODY = Subject()
+ANYBODY = RuleSubject()
 
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """What a rule is about: one mask of each list given must match; an empty list is no condition."""
+    """A rule's conditions. One mask of each list must match; an empty list is no condition."""
 
     device: tuple[str, ...] = ()  # against a device's aliases and the names of the LUNs it lies on
     fstype: tuple[str, ...] = ()  # narrows mounts; says nothing about other uses
     target: tuple[str, ...] = ()  # narrows mounts; says nothing about other uses
     source: tuple[str, ...] = ()  # for types without a device only: ``server:/export``
-    subject: Subject = ANYBODY
+    subject: RuleSubject = ANYBODY
     transport: tuple[str, ...] = ()  # words of TRANSPORTS, no masks: how the disks below a device are attached
 
     @property
@@ -122,7 +124,7 @@ class Rule:
     multi_attached: bool | None = None  # what the administrator states: other nodes see these LUNs (not)
     file: str = ""
     line: int = 0
-    prepare: tuple[Step, ...] = ()  # what is done before a mount, in this order
+    prepare: tuple[PrepareStep, ...] = ()  # what is done before a mount, in this order
     undo_after_use: bool | None = None  # whether that is taken back when the filesystem is gone
     on_mounted: tuple[str, ...] = ()  # program for a filesystem that it decided about, with arguments
     on_gone: tuple[str, ...] = ()
@@ -134,7 +136,7 @@ class Rule:
 
     @property
     def uses(self) -> frozenset[UseKind]:
-        """The uses that the rule decides: ``on``, and the loop devices that begin with an open that it lets pass."""
+        """The uses that the rule decides: ``on``, and loop devices whose open it lets pass."""
         passes = self.mode is RuleMode.AUDIT or (self.mode, self.verdict) == (RuleMode.ENFORCE, RuleVerdict.LEASE)
         covers_loops = passes and UseKind.WRITE_OPEN in self.on
         return self.on | {UseKind.LOOP} if covers_loops else self.on
@@ -142,7 +144,7 @@ class Rule:
     @property
     def is_narrow(self) -> bool:
         """True if it leaves some callers, types or mount points of its devices to later rules."""
-        return bool(self.match.fstype or self.match.target) or not self.match.subject.empty
+        return bool(self.match.fstype or self.match.target) or not self.match.subject.is_empty
 
     @property
     def decides_all(self) -> bool:

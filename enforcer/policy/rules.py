@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The policy as data: rules in order, defaults, a generation, a digest. One decision never mixes two.
+"""The policy as data: rules in order, defaults, a generation and a digest.
 
-Rules select and shape. What is safe (names of LUNs, lease modes, who may take over) is code and no rule
-weakens it.
+One decision never mixes two policies.
+
+Rules select and shape. What is safe (names of LUNs, lease modes, who may take over) is code and no rule weakens it.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from enforcer.policy.rule import (
     OnUmount,
     Rule,
     RuleMode,
+    RuleSubject,
     RuleVerdict,
-    Subject,
     UidMask,
 )
-from enforcer.policy.steps import Step, StepKind
-from enforcer.policy.words import Word
+from enforcer.policy.steps import PrepareStep, StepKind
+from enforcer.policy.words import PolicyWord
 
 __all__ = [
     "ANYBODY",
@@ -46,12 +47,12 @@ __all__ = [
     "Policy",
     "Rule",
     "RuleMode",
+    "RuleSubject",
     "RuleVerdict",
     "SiteMode",
-    "Subject",
     "UidMask",
+    "as_audit_only",
     "digest_of",
-    "only_recording",
 ]
 
 MAX_DEADLINE_S = 30.0  # a sleeping BPF program stalls RCU Tasks Trace: nothing may wait longer
@@ -59,21 +60,21 @@ DEFAULT_DEADLINE_S = 20.0
 
 
 class SiteMode(StrEnum):
-    """``mode`` in [defaults]."""
+    """The values of ``mode`` in [defaults]."""
 
     ENFORCE = "enforce"  # each rule has its own mode
     AUDIT = "audit"  # no rule and no default refuses anything
 
 
-class Implicit(Word):
-    """When no rule matched."""
+class Implicit(PolicyWord):
+    """The default verdict when no rule matches."""
 
     PERMIT = "allow"
     REFUSE = "deny"
 
 
-class MultiAttached(Word):
-    """When no rule matched and another node sees the LUN too."""
+class MultiAttached(PolicyWord):
+    """The default when no rule matches and another node sees the LUN too."""
 
     REFUSE = "deny"
     LEASE = "lease"
@@ -81,8 +82,11 @@ class MultiAttached(Word):
     PERMIT = "allow"
 
 
-class FailMode(Word):
-    """When nobody answers. There is no "permit": silence never permits the use of a guarded device."""
+class FailMode(PolicyWord):
+    """The verdict when the daemon does not answer.
+
+    There is no "permit": silence never permits the use of a guarded device.
+    """
 
     REFUSE = "deny"  # every ask
     REFUSE_GUARDED = "deny-guarded"  # asks that concern a guarded device or a type that a rule names
@@ -90,7 +94,7 @@ class FailMode(Word):
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
-    """What holds where no rule decides, or nobody does."""
+    """The defaults for requests that no rule decides, or that get no answer."""
 
     implicit: Implicit = Implicit.PERMIT
     multi_attached: MultiAttached = MultiAttached.REFUSE
@@ -101,7 +105,10 @@ class Defaults:
 
 
 class _Indexed:
-    """Room for the index of a policy. It is no field: it is made from the rules, and is neither compared nor copied."""
+    """A slot for the index of a policy.
+
+    It is no field: it is made from the rules, and is neither compared nor copied.
+    """
 
     __slots__ = ("_index",)
     _index: RuleIndex
@@ -128,23 +135,23 @@ class Policy(_Indexed):
 
     @property
     def index(self) -> RuleIndex:
-        """Finds the rules that may be about a request."""
+        """The index that finds the rules that may match a request."""
         if not hasattr(self, "_index"):  # a copy, or read from a pickle
             object.__setattr__(self, "_index", RuleIndex(self.rules))
         return self._index
 
     def rule(self, rule_id: str) -> Rule | None:
-        """The rule of that id."""
+        """Return the rule with that id."""
         return self.index.by_id(rule_id)
 
     def line_of(self, rule: Rule, *path: str | int) -> int:
-        """The line of a key of a rule, as ``"match", "device", 0``, or of the nearest thing around it."""
+        """Return the line of a rule's key, as ``"match", "device", 0``, or of the nearest enclosing one."""
         around = ((rule.id, *path[:end]) for end in range(len(path), 0, -1))
         return next((self.key_lines[each] for each in around if each in self.key_lines), rule.line)
 
 
-def only_recording(policy: Policy) -> Policy:
-    """The same policy for a node that refuses nothing: each enforcing rule and default only watches."""
+def as_audit_only(policy: Policy) -> Policy:
+    """Return the policy for a node that refuses nothing: each enforcing rule and default only audits."""
     rules = tuple(replace(r, mode=RuleMode.AUDIT) if r.mode is RuleMode.ENFORCE else r for r in policy.rules)
     defaults = policy.defaults
     multi = MultiAttached.AUDIT if defaults.multi_attached is not MultiAttached.PERMIT else MultiAttached.PERMIT
@@ -154,15 +161,15 @@ def only_recording(policy: Policy) -> Policy:
 
 
 def digest_of(rules: Iterable[Rule], defaults: Defaults) -> str:
-    """SHA-256, in hexadecimal, of a canonical form: the order of rules counts, that of masks not.
+    """Return the hexadecimal SHA-256 of a canonical form. The order of rules counts, that of masks not.
 
-    File names, lines, comments and white space do not enter, so nodes that split their files differently but
-    decide alike compare equal.
+    File names, lines, comments and white space do not enter, so nodes that split their files differently but decide
+    alike compare equal.
     """
     digest = hashlib.sha256()
     digest.update(b'{"defaults":%s,"format":1,"rules":[' % _canonical(_defaults_form(defaults)))
-    for place, rule in enumerate(rules):  # one by one: no other thread runs while one value is written as JSON
-        digest.update((b"," if place else b"") + _canonical(_rule_form(rule)))
+    for position, rule in enumerate(rules):  # one by one: no other thread runs while one value is written as JSON
+        digest.update((b"," if position else b"") + _canonical(_rule_form(rule)))
     digest.update(b"]}")
     return digest.hexdigest()
 
@@ -175,18 +182,21 @@ def _defaults_form(defaults: Defaults) -> dict[str, object]:
     return {item.name: getattr(defaults, item.name) for item in fields(defaults)}
 
 
-def _step_form(step: Step) -> dict[str, object]:
-    """Put the name of a target in small letters, as 0.2.0 does. Its case changes nothing."""
+def _step_form(step: PrepareStep) -> dict[str, object]:
+    """Return a step's canonical form.
+
+    The name of an iSCSI target is in lower case, as in 0.2.0. Its case changes nothing.
+    """
     return asdict(replace(step, words=(step.words[0].lower(),)) if step.kind is StepKind.ISCSI else step)
 
 
 def _rule_form(rule: Rule) -> dict[str, object]:
-    """A rule without where it was written, sets sorted.
+    """Return a rule's canonical form: without its location, and with sets sorted.
 
     The names that other programs' spellings mean enter as well: an older version decides otherwise by these masks.
     """
     match = rule.match
-    surely, perhaps = spellings.masks(match.device)
+    surely, perhaps = spellings.expand_masks(match.device)
     steps = [_step_form(step) for step in rule.prepare]
     prepare = {"prepare": steps, "undo": rule.undo_after_use} if steps else {}
     subject = {name: str(getattr(match.subject, name) or "") for name in ("unit", "uid", "exe", "comm")}
@@ -215,7 +225,7 @@ def _rule_form(rule: Rule) -> dict[str, object]:
 
 
 def can_refuse(policy: Policy) -> bool:
-    """Tell whether a rule or a default may refuse a disk that the daemon can describe."""
+    """Return True if a rule or a default may refuse a disk that the daemon can describe."""
     defaults = policy.defaults
     shared = defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE)
     return shared or defaults.implicit is Implicit.REFUSE or any(x.mode is RuleMode.ENFORCE for x in policy.rules)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a rule has done before a mount: the key ``prepare`` of a rule, a list of steps.
+"""The key ``prepare`` of a rule: a list of steps that run before a mount.
 
 No step is a line for a shell. Names from the mount reach a program of the site as single arguments. Nothing here
 formats or repairs a filesystem, so programs that do are refused while the policy is read.
@@ -15,18 +15,18 @@ from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 from string import Formatter
 
-from enforcer.policy.fields import Fields, suggest
+from enforcer.policy.fields import TomlTable, suggest
 
-MOST_STEPS = 16
-WITHIN_S = 30.0
-MOST_WITHIN_S = 600.0
+MAX_STEPS = 16
+DEFAULT_TIMEOUT_S = 30.0
+MAX_TIMEOUT_S = 600.0
 NAMES = ("source", "target", "device")  # what a program of the site may be told; device: another word for source
 EVENT_NAMES = (*NAMES, "event", "fstype", "node", "rule")  # and one that runs for an event
 OF_THE_MOUNT = "activate"  # as the value of ``lvm``: the volume that is about to be mounted
 
 
 class StepKind(StrEnum):
-    """The key that says what a step is; its value says of what."""
+    """The key that gives a step's kind; its value is the step's object."""
 
     UNIT = "unit"  # start a unit of systemd
     LVM = "lvm"  # activate a logical volume
@@ -41,12 +41,12 @@ KEYS = (*KINDS, "portal", "undo", "done", "timeout")
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
-    """One step. ``words``: what it is about; for ``run`` the program and its arguments."""
+class PrepareStep:
+    """One step. ``words`` is its object; for ``run`` the program and its arguments."""
 
     kind: StepKind
     words: tuple[str, ...]
-    within_s: float = WITHIN_S
+    within_s: float = DEFAULT_TIMEOUT_S
     undo: tuple[str, ...] = ()  # of ``run``: the program that takes it back
     done: tuple[str, ...] = ()  # of ``run``: a program that exits with 0 if there is nothing to do
     portal: str = ""  # of ``iscsi``; empty for every portal that the node database has for the target
@@ -70,7 +70,7 @@ _SHAPES: dict[StepKind, tuple[str, str]] = {
     StepKind.MOUNT: (r"/[^\0]*", "Write a mount point of fstab"),
 }
 _PORTAL = re.compile(r"(?!-)[A-Za-z0-9.:%\[\]_-]{1,255}(?:,-?[0-9]{1,5})?")  # as "iscsiadm -m node" lists it
-_NEVER = (
+_FORBIDDEN_PROGRAMS = (
     *("mkfs*", "mke2fs", "mkswap", "mkdosfs", "wipefs", "blkdiscard", "dd", "shred"),
     *("sgdisk", "sfdisk", "fdisk", "parted"),
     *("fsck*", "e2fsck", "xfs_repair", "btrfsck", "pvcreate", "vgcreate", "lvcreate", "lvremove", "vgremove"),
@@ -83,8 +83,8 @@ _ONLY_FOR: dict[str, tuple[StepKind, object]] = {  # each with the value that sa
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh", "busybox")
 
 
-def read(fields: Fields, key: str = "prepare") -> tuple[Step, ...]:
-    """The steps of a rule. A mistake becomes a problem of the document."""
+def read(fields: TomlTable, key: str = "prepare") -> tuple[PrepareStep, ...]:
+    """Read the steps of a rule. Errors are recorded as problems of the document."""
     if not fields.has(key):
         return ()
     value = fields.data[key]
@@ -93,37 +93,37 @@ def read(fields: Fields, key: str = "prepare") -> tuple[Step, ...]:
     if not isinstance(value, list):
         fields.problem(key, f'"{key}" must be a list of steps', 'Write [{ unit = "x.service" }]')
         return ()
-    if len(value) > MOST_STEPS:
-        fields.problem(key, f'"{key}" has more than {MOST_STEPS} steps', "Put them into one unit or program")
+    if len(value) > MAX_STEPS:
+        fields.problem(key, f'"{key}" has more than {MAX_STEPS} steps', "Put them into one unit or program")
         return ()
     steps = []
     for index, data in enumerate(value):
         if isinstance(data, dict):
-            step = _step(Fields(fields.document, (*fields.path, key, index), data, KEYS))
+            step = _step(TomlTable(fields.document, (*fields.path, key, index), data, KEYS))
             steps += [step] if step else []
         else:
             fields.problem((key, index), "a step must be a table", 'Write { unit = "x.service" }')
     return tuple(steps)
 
 
-def _step(fields: Fields) -> Step | None:
-    said = [kind for kind in StepKind if fields.has(kind)]
-    if len(said) != 1:
-        what = "a step does one thing" if said else "the step does nothing"
-        fields.problem(said[1] if said else (), what, f"Name one of {', '.join(KINDS)}")
+def _step(fields: TomlTable) -> PrepareStep | None:
+    kinds = [kind for kind in StepKind if fields.has(kind)]
+    if len(kinds) != 1:
+        what = "a step does one thing" if kinds else "the step does nothing"
+        fields.problem(kinds[1] if kinds else (), what, f"Name one of {', '.join(KINDS)}")
         return None
-    (kind,) = said
+    (kind,) = kinds
     for key, (only, nothing) in _ONLY_FOR.items():
-        if fields.says(key, nothing) and kind is not only:
+        if fields.has_value(key, nothing) and kind is not only:
             fields.problem(key, f'"{key}" belongs to "{only}", not to "{kind}"', "Remove it")
-    within_s = fields.duration("timeout", WITHIN_S, least=0.1, most=MOST_WITHIN_S)
+    within_s = fields.duration("timeout", DEFAULT_TIMEOUT_S, minimum=0.1, maximum=MAX_TIMEOUT_S)
     if kind is StepKind.RUN:
-        undo, done = program(fields, "undo"), program(fields, "done")
-        return Step(kind, program(fields, "run"), within_s, undo, done)
-    return Step(kind, (_value(fields, kind),), within_s, portal=_portal(fields))
+        undo, done = read_program(fields, "undo"), read_program(fields, "done")
+        return PrepareStep(kind, read_program(fields, "run"), within_s, undo, done)
+    return PrepareStep(kind, (_value(fields, kind),), within_s, portal=_portal(fields))
 
 
-def _value(fields: Fields, kind: StepKind) -> str:
+def _value(fields: TomlTable, kind: StepKind) -> str:
     text = fields.string(kind)
     if kind is StepKind.LVM:
         text = text.removeprefix("lv:").removeprefix("/dev/")
@@ -135,15 +135,15 @@ def _value(fields: Fields, kind: StepKind) -> str:
     return f"{text}.service" if kind is StepKind.UNIT and "." not in text else text  # as systemctl takes it
 
 
-def _portal(fields: Fields) -> str:
+def _portal(fields: TomlTable) -> str:
     text = fields.string("portal")
     if text and not _PORTAL.fullmatch(text):
         fields.problem("portal", f'"portal" cannot be {text!r}', 'Write an address, as "192.0.2.1:3260"')
     return text
 
 
-def program(fields: Fields, key: str, names: Collection[str] = NAMES) -> tuple[str, ...]:
-    """A program of the site with its arguments, which may hold these names in braces."""
+def read_program(fields: TomlTable, key: str, names: Collection[str] = NAMES) -> tuple[str, ...]:
+    """Read a program of the site with its arguments, which may hold these names in braces."""
     words = fields.strings(key) if key == StepKind.RUN else fields.any_strings(key)
     if not words:
         return ()
@@ -153,7 +153,7 @@ def program(fields: Fields, key: str, names: Collection[str] = NAMES) -> tuple[s
         fields.problem(
             key, f"{path!r} is not the path of a program", "Give the full path, such as /usr/local/sbin/ready"
         )
-    elif any(fnmatchcase(name, never) for never in _NEVER):
+    elif any(fnmatchcase(name, never) for never in _FORBIDDEN_PROGRAMS):
         fields.problem(key, f"{name} changes what is on a disk: no rule may do that", "Run it by hand")
     elif name in _SHELLS and any(re.fullmatch(r"-\w*c", word) for word in words[1:]):
         fields.problem(
@@ -162,13 +162,13 @@ def program(fields: Fields, key: str, names: Collection[str] = NAMES) -> tuple[s
     for index, word in enumerate(words):
         if "\0" in word:
             fields.problem((key, index), "an argument cannot hold a zero byte", "Remove it")
-        elif finding := problem_of(word, names):
+        elif finding := argument_problem(word, names):
             fields.problem((key, index), *finding)
     return words
 
 
-def problem_of(word: str, names: Collection[str] = NAMES) -> tuple[str, str] | None:
-    """What is wrong with an argument that may hold ``{target}``, and its remedy."""
+def argument_problem(word: str, names: Collection[str] = NAMES) -> tuple[str, str] | None:
+    """Return the problem and remedy of an argument that may hold ``{target}``, or None."""
     try:
         parts = list(Formatter().parse(word))
     except ValueError:
@@ -179,23 +179,23 @@ def problem_of(word: str, names: Collection[str] = NAMES) -> tuple[str, str] | N
     return None
 
 
-def filled(words: tuple[str, ...], names: Mapping[str, str], plain: Callable[[str], bool]) -> tuple[str, ...]:
-    """The arguments with the names of one mount in them. What a name holds is never looked into again.
+def fill_arguments(words: tuple[str, ...], names: Mapping[str, str], is_safe: Callable[[str], bool]) -> tuple[str, ...]:
+    """Fill the names of one mount into the arguments. A value is never expanded again.
 
-    Raises ValueError, with the reason, if a name is none that ``plain`` takes.
+    Raises ValueError, with the reason, if ``is_safe`` rejects a value.
     """
-    return tuple(_fill(word, names, plain) for word in words)
+    return tuple(_fill(word, names, is_safe) for word in words)
 
 
-def _fill(word: str, names: Mapping[str, str], plain: Callable[[str], bool]) -> str:
+def _fill(word: str, names: Mapping[str, str], is_safe: Callable[[str], bool]) -> str:
     text = []
     for literal, name, _, _ in Formatter().parse(word):
         text.append(literal)
         if name is not None:
             value = names.get("source" if name == "device" else name, "")
-            if not value and not plain(value):
+            if not value and not is_safe(value):
                 raise ValueError(f"the mount does not provide its {name}; enforcer mount does")
-            if not plain(value):
+            if not is_safe(value):
                 raise ValueError(f"the {name} of the mount cannot be passed to a program")
             text.append(value)
     return "".join(text)

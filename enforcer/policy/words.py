@@ -6,7 +6,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 
-class Word(StrEnum):
+class PolicyWord(StrEnum):
     """A choice whose spelling today is its name: ``REFUSE_GUARDED`` is ``refuse-guarded``.
 
     Its value is the first spelling. The digests that nodes compare are made from the values, and ``--json`` output has
@@ -14,10 +14,10 @@ class Word(StrEnum):
     """
 
     @classmethod
-    def _missing_(cls, value: object) -> Word | None:
+    def _missing_(cls, value: object) -> PolicyWord | None:
         return next((word for word in cls if spelling(word) == value), None)
 
 
 def spelling(word: StrEnum) -> str:
-    """How a word is written in files and shown to people."""
-    return word.name.lower().replace("_", "-") if isinstance(word, Word) else str(word)
+    """Return a word as it is written in files and shown to people."""
+    return word.name.lower().replace("_", "-") if isinstance(word, PolicyWord) else str(word)

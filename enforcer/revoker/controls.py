@@ -12,7 +12,10 @@ GONE = frozenset({errno.ENODEV, errno.ENOENT, errno.ENXIO})  # what the files of
 
 
 class Controls:
-    """Each method may wait for a driver, and raises OSError."""
+    """Writes to sysfs and device-mapper.
+
+    Each method may wait for a driver, and raises OSError.
+    """
 
     def __init__(self, root: Path = Path("/")) -> None:
         self.root = root

@@ -1,14 +1,15 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""When the session is not renewed in time: commands ended, filesystems down, disks off, proof; or else the machine is
-reset.
+"""Carries out the cut when the session is not renewed in time, or else resets the machine.
+
+The cut kills the commands, shuts the filesystems down, removes the disks, and proves that.
 
 The thread that keeps the time touches no device. What may hang is done by workers that exist from the start, so that
 nothing has to be allocated when memory may have to be swapped to the very disk that is cut. Whatever a worker cannot
 prove by the end of the budget is not proven, and then a reset keeps the promise.
 
-From the deadline on the devices stay cut until a session is live again; whatever is promised meanwhile, or comes back
-by itself, is cut too. Nothing is put back here: that is for enforcerd, once nothing uses the device. ``ways.py`` has
-the kinds of devices.
+From the deadline on the devices stay cut until a session is live again. Whatever is promised meanwhile, or comes back
+by itself, is cut too. Nothing is restored here: enforcerd does that, once nothing uses the device. ``ways.py`` has the
+kinds of devices.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from enforcer.linux.files import fs_shutdown
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.linux.presence import exists
 from enforcer.node import files, groups, removals
-from enforcer.node.files import BEAT_NS, Beat, Deadline, Promise
+from enforcer.node.files import HEARTBEAT_NS, KeeperDeadline, Promise, RevokerHeartbeat
 from enforcer.node.named import NAMED, read_named
 from enforcer.node.removals import Kind, Removal
 from enforcer.revoker.controls import Controls
@@ -41,11 +42,14 @@ TICK_S = 0.1
 SETTLE_S = 0.01  # between two tries to cut a device
 LATE_NS = 1_000_000_000  # what a cut that begins late gets at least
 GRACE = 0.25  # part of the budget that filesystems get before the disks go
-AGAIN_NS = 1_000_000_000  # how often a disk is looked at that was cut
+RECHECK_NS = 1_000_000_000  # how often a disk is looked at that was cut
 
 
-class Workers:
-    """Threads for what may hang. One that hangs is gone for good; the time keeper does not wait for it."""
+class CutWorkers:
+    """Threads for jobs that may hang.
+
+    One that hangs is lost for good; the thread that keeps the time does not wait for it.
+    """
 
     def __init__(self, count: int = WORKERS) -> None:
         self._jobs: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
@@ -61,7 +65,7 @@ class Workers:
                 log.error("%s", error)
 
     def start(self, job: Callable[[], object]) -> threading.Event:
-        """Do it beside the caller; the event is set when it has ended without an error."""
+        """Run a job in a worker, and return an event that is set when it has ended without an error."""
         done = threading.Event()
 
         def run() -> None:
@@ -73,29 +77,32 @@ class Workers:
 
 
 class Revoker:
-    """``reset(why)`` must not return on a real machine. ``turn()`` is one look; the caller repeats it for ever."""
+    """Cuts the promised devices off when the deadline passes.
+
+    ``reset(why)`` must not return on a real machine. ``tick()`` is one check, which the caller repeats for ever.
+    """
 
     def __init__(
         self,
         run_dir: Path,
         reset: Callable[[str], None],
         *,
-        say: Callable[[str], None] = log.critical,
+        report: Callable[[str], None] = log.critical,
         root: Path = Path("/"),
         controls: Controls | None = None,
     ) -> None:
-        self._run_dir, self._reset, self._say, self._root = run_dir, reset, say, root
-        self._workers, self._shutdowns = Workers(), Workers()  # a filesystem that hangs must not keep a disk on
-        self._controls, self._deletions = controls or Controls(root), Workers()
+        self._run_dir, self._reset, self._report, self._root = run_dir, reset, report, root
+        self._workers, self._shutdowns = CutWorkers(), CutWorkers()  # a filesystem that hangs must not keep a disk on
+        self._controls, self._deletions = controls or Controls(root), CutWorkers()
         self._late = LateWrites()
-        self._deadline: Deadline | None = None
+        self._deadline: KeeperDeadline | None = None
         self._promises: tuple[Promise, ...] = ()
         self._groups: dict[Path, str] = {}  # control group of a command that has to end -> name of its lease
         self._disks: dict[str, Way] = {}
         self._wanted: set[str] = set()  # the disks that are promised now
         self._luns: dict[str, tuple[str, ...]] = {}  # by disk, as they were promised last
-        self._signs: dict[str, tuple[int, int, int]] = {}
-        before = files.read_beat(run_dir)  # of the one before us in this boot
+        self._file_stamps: dict[str, tuple[int, int, int]] = {}
+        before = files.read_heartbeat(run_dir)  # of the one before us in this boot
         # disk -> when it was last seen to be silent
         self._cut: dict[str, int] = dict.fromkeys(before.cut, 0) if before is not None else {}
         self._confirmed_ns = self._beat_ns = 0
@@ -105,41 +112,46 @@ class Revoker:
 
     @property
     def due_ns(self) -> int | None:
-        """When the cut has to begin; None if nothing is promised. A promise without a deadline is overdue."""
+        """The time at which the cut has to begin; None if nothing is promised.
+
+        A promise without a deadline is overdue.
+        """
         if not self._promises and not self._groups:
             return None
         return self._deadline.stop_ns if self._deadline is not None else 0
 
     def pause_s(self) -> float:
-        """How long to wait before the next turn."""
+        """Return the seconds to wait before the next tick."""
         due_ns, now = self.due_ns, boot_ns()
         left_s = (due_ns - now) / 1e9 if due_ns is not None and due_ns > now else TICK_S
         return min(TICK_S, left_s)
 
-    def turn(self) -> None:
-        """Learn what has changed, give a sign of life, and cut if it is time."""
-        self._learn()
+    def tick(self) -> None:
+        """Read what has changed, write a heartbeat, and cut if it is time."""
+        self._refresh()
         self._beat()
         due_ns = self.due_ns
         if due_ns is None or boot_ns() < due_ns:
             self._proven = False
-            self._forget_what_is_back()
+            self._forget_restored()
             return
         # a command may hang on a disk until that is cut: so both are under way together
         ending, end_ns = self._groups, max(due_ns + self._budget_ns, boot_ns() + LATE_NS)
-        ended = self._workers.start(partial(self._end, tuple(ending), end_ns)) if ending else None
+        ended = self._workers.start(partial(self._kill_commands, tuple(ending), end_ns)) if ending else None
         # a device that is just coming back may lack its files for a moment
         if self._unknown and not (self._proven and boot_ns() < self._known_ns + self._budget_ns):
-            self.give_up(self._unknown)
+            self.reset_machine(self._unknown)
         promised = (disk for name, disk in self._disks.items() if name in self._wanted)
-        missing = [disk for disk in promised if boot_ns() - self._cut.get(disk.name, 0) > AGAIN_NS]
+        missing = [disk for disk in promised if boot_ns() - self._cut.get(disk.name, 0) > RECHECK_NS]
         if missing:
-            self._silence(missing, due_ns)
+            self._cut_devices(missing, due_ns)
         if ended is not None:
-            self._await_end(ended, end_ns)
+            self._await_commands(ended, end_ns)
 
-    def may_end(self, *, keeper_runs: bool) -> bool:
-        """True if nobody relies on this process: nothing is promised, all of it is cut, or the keeper goes on renewing.
+    def may_exit(self, *, keeper_runs: bool) -> bool:
+        """Return True if nobody relies on this process.
+
+        That is so if nothing is promised, all of it is cut, or the keeper goes on renewing.
 
         Then another one can be started in time. At shutdown the keeper has ended before, and what could not be
         unmounted may be written to for longer than the session lasts.
@@ -148,15 +160,15 @@ class Revoker:
             return True
         return not self._groups and not self._disks.keys() - self._cut.keys()
 
-    def overdue(self) -> bool:
+    def is_overdue(self) -> bool:
         """True if the time for the cut is over and it is not proven."""
         due_ns = self.due_ns
         if due_ns is None or boot_ns() < due_ns + self._budget_ns:
             return False
         return bool(self._unknown or self._groups or self._disks.keys() - self._cut.keys())
 
-    def give_up(self, why: str) -> None:
-        """The promise cannot be kept in any other way."""
+    def reset_machine(self, why: str) -> None:
+        """Reset the machine, because the promise cannot be kept otherwise."""
         self._fail(f"it is not certain that nothing more is written ({why}): this machine is reset")
         self._reset(self._failed)
 
@@ -164,19 +176,19 @@ class Revoker:
     def _budget_ns(self) -> int:
         return int((self._deadline.cut_s if self._deadline is not None else 0.0) * 1e9)
 
-    def _learn(self) -> None:
+    def _refresh(self) -> None:
         # what cannot be read ends the turn without a sign of life, and what was told last holds
-        if sign := self._changed(files.DEADLINE):
+        if stamp := self._stamp_if_changed(files.DEADLINE):
             self._deadline = files.read_deadline(self._run_dir)
-            self._signs[files.DEADLINE] = sign
-        if sign := self._changed(files.PROMISED):
+            self._file_stamps[files.DEADLINE] = stamp
+        if stamp := self._stamp_if_changed(files.PROMISED):
             self._promises = files.read_promises(self._run_dir)
-            self._signs[files.PROMISED] = sign
-            self._learn_luns()
-        if sign := self._changed(NAMED):
+            self._file_stamps[files.PROMISED] = stamp
+            self._refresh_luns()
+        if stamp := self._stamp_if_changed(NAMED):
             promised = {Path(lease.group): lease.name for lease in read_named(self._run_dir) if lease.promised}
             self._groups = {group: name for group, name in promised.items() if exists(group)}  # or it has ended
-            self._signs[NAMED] = sign
+            self._file_stamps[NAMED] = stamp
         self._unknown = ""
         for name in sorted((self._wanted | self._cut.keys()) - self._disks.keys()):
             try:
@@ -189,8 +201,11 @@ class Revoker:
             self._disks.pop(name).close()
             self._luns.pop(name, None)
 
-    def _learn_luns(self) -> None:
-        """A name that is promised for other LUNs than before may be another device now, so it is opened anew."""
+    def _refresh_luns(self) -> None:
+        """Update the LUNs of each promised device.
+
+        A name that is promised for other LUNs than before may be another device now, so it is reopened.
+        """
         resources: dict[str, list[str]] = {}
         for promise in self._promises:
             for name in promise.lowest:
@@ -202,78 +217,86 @@ class Revoker:
                 self._disks.pop(name).close()
             self._luns[name] = now
 
-    def _changed(self, name: str) -> tuple[int, int, int] | None:
-        """What tells the file of now from those before, or None if it is the one that was read."""
+    def _stamp_if_changed(self, name: str) -> tuple[int, int, int] | None:
+        """Return inode, mtime and size if the file has changed since it was read, else None."""
         try:
             found = os.stat(f"{self._run_dir}/{name}")  # noqa: PTH116, a Path takes longer than the call
         except FileNotFoundError:
             return None
-        sign = (found.st_ino, found.st_mtime_ns, found.st_size)
-        return sign if self._signs.get(name) != sign else None
+        stamp = (found.st_ino, found.st_mtime_ns, found.st_size)
+        return stamp if self._file_stamps.get(name) != stamp else None
 
     def _beat(self, *, now: bool = False) -> None:
-        if not now and boot_ns() - self._beat_ns < BEAT_NS:
+        if not now and boot_ns() - self._beat_ns < HEARTBEAT_NS:
             return
         self._beat_ns = boot_ns()
         try:
             cut = tuple(sorted(self._cut))
-            said = self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown
-            beat = Beat(*said, ends_groups=True, removes=True)
-            files.write_beat(self._run_dir, beat)
+            fields = self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown
+            beat = RevokerHeartbeat(*fields, ends_groups=True, removes=True)
+            files.write_heartbeat(self._run_dir, beat)
         except OSError as error:
             log.error("no sign of life could be given: %s", error)
 
     def _fail(self, why: str) -> None:
         if why != self._failed:
             self._failed = why
-            self._say(why)
+            self._report(why)
             self._beat(now=True)
 
-    def _end(self, ending: tuple[Path, ...], end_ns: int) -> None:
-        """All of these commands, the last one no later than the first. Ends with an error if the time is over."""
+    def _kill_commands(self, ending: tuple[Path, ...], end_ns: int) -> None:
+        """Kill all these commands at once, and wait for their end.
+
+        Raises TimeoutError if the time is over.
+        """
         for group in ending:
             groups.mark_lost(group)
             with contextlib.suppress(OSError):
                 groups.kill(group)
         until_s = time.monotonic() + (end_ns - boot_ns()) / 1e9
-        if left := [group.name for group in ending if not groups.end(group, until_s)]:
+        if left := [group.name for group in ending if not groups.kill_until_gone(group, until_s)]:
             raise TimeoutError(f"{' '.join(left)} did not end")
 
-    def _await_end(self, ended: threading.Event, end_ns: int) -> None:
+    def _await_commands(self, ended: threading.Event, end_ns: int) -> None:
         self._await(ended, end_ns)
         if not ended.is_set():
-            self.give_up(f"a command under a lease did not end within {self._budget_ns / 1e9:g} s")
+            self.reset_machine(f"a command under a lease did not end within {self._budget_ns / 1e9:g} s")
             return
         names = ", ".join(map(for_terminal, self._groups.values()))
-        self._say(f"the session was not renewed: what ran under these leases was ended: {names}")
+        self._report(f"the session was not renewed: what ran under these leases was ended: {names}")
         self._groups = {}  # nobody can enter them any more
 
-    def _silence(self, disks: list[Way], due_ns: int) -> None:
+    def _cut_devices(self, disks: list[Way], due_ns: int) -> None:
         """Cut these devices, prove it, or reset."""
         # No old use leads to a device that comes after the proof, and the guard lets no new one begin.
         end_ns = max((boot_ns() if self._proven else due_ns) + self._budget_ns, boot_ns() + LATE_NS)
         first = [disk.name for disk in disks if disk.name not in self._cut]
         if first:
             late_s = (boot_ns() - due_ns) / 1e9
-            self._say(f"the session was not renewed: {' '.join(first)} are cut off, {late_s:.2f} s after the deadline")
+            self._report(
+                f"the session was not renewed: {' '.join(first)} are cut off, {late_s:.2f} s after the deadline"
+            )
             self._shut_down(first, boot_ns() + int(self._budget_ns * GRACE))
         disks = sorted(disks, key=lambda disk: disk.kind is Kind.TABLE)  # a map waits for its paths, so they go first
-        proven = {disk.name: self._workers.start(partial(self._prove, disk, end_ns)) for disk in disks}
+        proven = {disk.name: self._workers.start(partial(self._sever_until_proven, disk, end_ns)) for disk in disks}
         for done in proven.values():
             self._await(done, end_ns)
         if open_ := [name for name, done in proven.items() if not done.is_set()]:
-            self.give_up(f"{' '.join(open_)}: not cut off within {self._budget_ns / 1e9:g} s")
+            self.reset_machine(f"{' '.join(open_)}: not cut off within {self._budget_ns / 1e9:g} s")
             return
         self._cut.update(dict.fromkeys(proven, boot_ns()))
         self._proven = self._proven or not self._unknown
         if first:
             self._confirmed_ns = boot_ns()
             took_s = (self._confirmed_ns - due_ns) / 1e9
-            self._say(f"{' '.join(first)}: nothing is written any more, {took_s:.2f} s after the deadline")
+            self._report(f"{' '.join(first)}: nothing is written any more, {took_s:.2f} s after the deadline")
             self._beat(now=True)
 
-    def _note(self, disk: Way) -> None:
-        """Write down how to bring it back. If that fails, the cut goes on."""
+    def _record_removal(self, disk: Way) -> None:
+        """Record how to restore a device.
+
+        If that fails, the cut goes on.
+        """
         try:
             addresses = disk.addresses()
         except OSError as error:
@@ -282,13 +305,16 @@ class Revoker:
         for address in addresses:
             removal = Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ()))
             try:
-                removals.note_in_any_case(self._run_dir, removal, self._late)
+                removals.record_removal_or_defer(self._run_dir, removal, self._late)
             except OSError as error:
                 log.error("%s comes back only when its note can be written: %s", disk.name, error)
 
-    def _prove(self, disk: Way, end_ns: int) -> None:
-        """Try until it is cut for good. Ends with an error if the time is over."""
-        self._note(disk)  # first, because its address goes with it
+    def _sever_until_proven(self, disk: Way, end_ns: int) -> None:
+        """Sever a device until it is cut for good.
+
+        Raises TimeoutError if the time is over.
+        """
+        self._record_removal(disk)  # first, because its address goes with it
         why = "it is still there"
         while True:
             try:
@@ -301,27 +327,30 @@ class Revoker:
             time.sleep(SETTLE_S)
 
     def _shut_down(self, disks: list[str], end_ns: int) -> None:
-        """Filesystems on these disks, as many as answer before ``end_ns``."""
+        """Shut down the filesystems on these disks, as many as answer before ``end_ns``."""
         devs = [promise.dev for promise in self._promises if set(promise.lowest) & set(disks)]
         ended: queue.SimpleQueue[threading.Event] = queue.SimpleQueue()
 
         def each() -> None:
-            for dev, path in fs_shutdown.reachable(devs, self._root):
+            for dev, path in fs_shutdown.reachable_mounts(devs, self._root):
                 ended.put(self._shutdowns.start(partial(fs_shutdown.shut_down, dev, path)))
 
-        looked = self._shutdowns.start(each)
-        self._await(looked, end_ns)
+        scanned = self._shutdowns.start(each)
+        self._await(scanned, end_ns)
         while not ended.empty():
             self._await(ended.get(), end_ns)
 
     def _await(self, done: threading.Event, end_ns: int) -> None:
-        """The keeper ends a revoker that gives no sign of life: not in the middle of a cut."""
+        """Wait for a job, and keep writing heartbeats.
+
+        Otherwise the keeper would kill the revoker in the middle of a cut.
+        """
         while not done.is_set() and (left_ns := end_ns - boot_ns()) > 0:
             done.wait(min(TICK_S, left_ns / 1e9))
             self._beat()
 
-    def _forget_what_is_back(self) -> None:
-        """The session lives: what enforcerd has put back is not cut any more."""
+    def _forget_restored(self) -> None:
+        """Forget the cut of the devices that enforcerd has restored, while the session lives."""
         noted = {each.name for each in removals.read_removals(self._run_dir)} if self._cut else set()
         for name in self._cut.keys() & self._disks.keys():
             with contextlib.suppress(OSError):

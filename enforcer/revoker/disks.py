@@ -27,12 +27,18 @@ COUNTS = ("device/device_busy", "inflight")
 
 
 class Disk:
-    """A ``Way``. Methods may wait for the driver: not for the thread that keeps the time."""
+    """A SCSI disk as a ``Way``.
+
+    Methods may wait for the driver, so the thread that keeps the time must not call them.
+    """
 
     kind = Kind.DISK
 
     def __init__(self, name: str, root: Path = Path("/"), controls: Controls | None = None) -> None:
-        """Open what is there; OSError for a disk that is, and cannot be cut."""
+        """Open the disk's files, if it exists.
+
+        Raises OSError for a disk that exists and cannot be cut.
+        """
         self.name = name
         self._block = root / "sys/block" / name
         self._controls = controls or Controls(root)
@@ -41,7 +47,7 @@ class Disk:
         self._open()
 
     def addresses(self) -> list[str]:
-        return [] if self._silent() else [(self._block / "device").resolve().name]
+        return [] if self._is_gone_now() else [(self._block / "device").resolve().name]
 
     def sever(self) -> bool:
         try:
@@ -49,29 +55,32 @@ class Disk:
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-        if self._silent():
+        if self._is_gone_now():
             return True
         if self.off() and not self.busy():
             self._skip_flush()
         self._controls.store(self._block / "device/delete", "1\n")
         self.close()
-        return self._silent()
+        return self._is_gone_now()
 
     def _skip_flush(self) -> None:
-        """A deletion flushes the disk's cache (sd_shutdown()), and would wait for a path that has fallen silent."""
+        """Keep the deletion from flushing the disk's cache (sd_shutdown()).
+
+        The flush would wait for a path that no longer answers.
+        """
         for file in self._block.glob("device/scsi_disk/*/cache_type"):
             with contextlib.suppress(OSError):
                 self._controls.store(file, "temporary write through\n")  # no command is sent for this
 
-    def _silent(self) -> bool:
+    def _is_gone_now(self) -> bool:
         self.off()  # notices that it has gone, or is back
         return self.gone
 
     def back(self, *, noted: bool) -> bool:
-        return not noted if self._silent() else not self.off()
+        return not noted if self._is_gone_now() else not self.off()
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the files."""
         for descriptor in self._files.values():
             os.close(descriptor)
         self._files = {}
@@ -94,12 +103,15 @@ class Disk:
 
     @property
     def gone(self) -> bool:
-        """It is not there any more."""
+        """True if the disk no longer exists."""
         return not self._files
 
     def cut(self) -> None:
-        """No command passes from now on. Raises OSError: EINVAL where the transport itself has stopped it."""
-        self._return()
+        """Set the disk offline, so that no further command passes.
+
+        Raises OSError: EINVAL where the transport itself has stopped it.
+        """
+        self._reopen_if_gone()
         for last in (False, True):
             try:
                 if not self.gone:
@@ -111,30 +123,39 @@ class Disk:
                 self._open()
 
     def off(self) -> bool:
-        """True if its state says so, or it is not there any more. Raises OSError."""
-        return self._look(lambda: self.gone or self._read("state") == OFFLINE.decode().strip())
+        """Return True if the disk is offline, or no longer exists.
 
-    def _return(self) -> None:
-        """What was gone may be back under its name, and is running then."""
+        Raises OSError.
+        """
+        return self._read_with_reopen(lambda: self.gone or self._read("state") == OFFLINE.decode().strip())
+
+    def _reopen_if_gone(self) -> None:
+        """Reopen a disk that was gone.
+
+        It may be back under its name, and is running then.
+        """
         if self.gone:
             self._open()
 
     def busy(self) -> frozenset[str]:
-        """Which of the counts COUNTS are not zero at this moment. Raises OSError."""
-        return self._look(self._busy)
+        """Return those of ``COUNTS`` that are not zero at this moment.
+
+        Raises OSError.
+        """
+        return self._read_with_reopen(self._busy)
 
     def _busy(self) -> frozenset[str]:
         return frozenset(n for n in COUNTS if not self.gone and any(map(int, self._read(n).split())))
 
-    def _look(self, look: Callable[[], T]) -> T:
-        self._return()
+    def _read_with_reopen(self, read: Callable[[], T]) -> T:
+        self._reopen_if_gone()
         try:
-            return look()
+            return read()
         except OSError as error:
             if error.errno not in GONE:
                 raise
         self._open()
-        return look()
+        return read()
 
     def _read(self, name: str) -> str:
         return os.pread(self._files[name], 128, 0).decode("ascii", "replace").strip()

@@ -40,8 +40,8 @@ def parser() -> Parser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run; returns the exit code."""
-    hangup.note()
+    """Run the revoker, and return the exit code."""
+    hangup.start_recording()
     with quiet_interrupt():
         options = parser().parse_args(arguments)
     return single_instance.run(NAME, lambda: _serve(options.config))
@@ -54,15 +54,17 @@ def _serve(config: Path | None) -> None:
         from enforcer import settings
         from enforcer.revoker.serving import serve
 
-    run_dir = Path(settings.for_start(config, fencing=False).paths.run_dir)
+    run_dir = Path(settings.load_for_start(config, fencing=False).paths.run_dir)
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
     single_instance.lock(NAME, run_dir / "revoker.lock")
-    serve(run_dir, *(_opened(path) for path in (SYSRQ, KMSG)))
+    serve(run_dir, *(_open_for_writing(path) for path in (SYSRQ, KMSG)))
 
 
-def _opened(path: str) -> int:
-    """Raises BadConfiguration if this kernel has no such file: then the unit is not started again. Any other OSError
-    may pass, and what an earlier run has promised waits to be kept.
+def _open_for_writing(path: str) -> int:
+    """Open a file of the kernel for writing.
+
+    Raises BadConfiguration if this kernel has no such file: then the unit is not started again. Any other OSError may
+    be transient, and what an earlier run has promised must still be kept.
     """
     try:
         return os.open(path, os.O_WRONLY | os.O_CLOEXEC)

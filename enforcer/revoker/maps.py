@@ -27,23 +27,26 @@ _ERROR = b"error".ljust(16, b"\0")
 
 
 class MultipathMap:
-    """A ``Way``. It is found by its uuid, because another map may get its number."""
+    """A multipath map as a ``Way``.
+
+    It is found by its uuid, because another map may get its number.
+    """
 
     kind = Kind.TABLE
 
     def __init__(self, name: str, controls: Controls) -> None:
         self.name, self._controls = name, controls
         self._uuid = ""
-        self._look()
+        self._find_uuid()
 
-    def _look(self) -> str:
+    def _find_uuid(self) -> str:
         if not self._uuid:
             uuid = text_of(self._controls.root / "sys/block" / self.name / "dm/uuid") or ""
             self._uuid = uuid if uuid.startswith("mpath-") else ""
         return self._uuid
 
     def addresses(self) -> list[str]:
-        return [self._uuid] if self._look() else []
+        return [self._uuid] if self._find_uuid() else []
 
     def sever(self) -> bool:
         if sectors := self._live_sectors():
@@ -56,16 +59,16 @@ class MultipathMap:
         return not noted
 
     def close(self) -> None:
-        """It keeps no file open."""
+        """Do nothing, because no file is open."""
 
     def _live_sectors(self) -> int:
-        """Tell the size of its table, or 0 if it is gone, has no table, or has the error table."""
-        if not self._look():
+        """Return the size of its table, or 0 if it is gone, has no table, or has the error table."""
+        if not self._find_uuid():
             return 0
-        room = 1 << 12
+        size = 1 << 12
         try:
-            while (fields := HEADER.unpack_from(answer := self._send(STATUS, bytes(room))))[7] & _BUFFER_FULL:
-                room *= 8
+            while (fields := HEADER.unpack_from(answer := self._send(STATUS, bytes(size))))[7] & _BUFFER_FULL:
+                size *= 8
         except OSError as error:
             if error.errno != errno.ENXIO:
                 raise

@@ -20,16 +20,22 @@ from enforcer.revoker.controls import GONE, Controls, text_of
 
 
 class Namespace:
-    """A ``Way``. Its controllers are deleted side by side, because one that tries to reconnect takes seconds."""
+    """An NVMe namespace as a ``Way``.
+
+    Its controllers are deleted in parallel, because one that tries to reconnect takes seconds.
+    """
 
     kind = Kind.CONTROLLER
 
     def __init__(self, name: str, controls: Controls, start: Callable[[Callable[[], object]], object]) -> None:
-        """Raises OSError for a namespace that is there and cannot be cut."""
+        """Check the namespace's controllers.
+
+        Raises OSError for a namespace that exists and cannot be cut.
+        """
         self.name, self._controls, self._start = name, controls, start
         self._block = controls.root / "sys/block" / name
         self._wwid: str | None = None
-        self._going: set[tuple[Path, int]] = set()  # with the inode, because the next controller gets the same name
+        self._deleting: set[tuple[Path, int]] = set()  # with the inode, because the next controller gets the same name
         for controller in self._controllers():
             if text_of(controller / "transport") == "pcie":
                 raise OSError(errno.EOPNOTSUPP, f"{controller.name} cannot be deleted")
@@ -38,26 +44,27 @@ class Namespace:
         return [nvme_sysfs.connect_options(controller) for controller in self._controllers()]
 
     def sever(self) -> bool:
-        for controller in () if self._going else self._controllers():  # a search would take the CPU from the deletions
-            self._going.add(which := (controller, controller.stat().st_ino))
+        # A search would take the CPU from the deletions.
+        for controller in () if self._deleting else self._controllers():
+            self._deleting.add(which := (controller, controller.stat().st_ino))
             self._start(partial(self._delete, which))
-        self._going -= {which for which in tuple(self._going) if _has_gone(*which)}
-        return not self._going and not self._there()
+        self._deleting -= {which for which in tuple(self._deleting) if _has_gone(*which)}
+        return not self._deleting and not self._exists()
 
     def back(self, *, noted: bool) -> bool:
-        return not noted or self._there()
+        return not noted or self._exists()
 
     def close(self) -> None:
-        """It keeps no file open."""
+        """Do nothing, because no file is open."""
 
-    def _there(self) -> bool:
+    def _exists(self) -> bool:
         wwid = text_of(self._block / "wwid")
         self._wwid = wwid if self._wwid is None else self._wwid
         return wwid is not None and wwid == self._wwid
 
     def _controllers(self) -> list[Path]:
         with contextlib.suppress(FileNotFoundError):
-            if self._there():
+            if self._exists():
                 return nvme_sysfs.controllers(self._controls.root, self.name)
         return []
 
@@ -69,7 +76,7 @@ class Namespace:
                 self._controls.store(which[0] / nvme_sysfs.DELETE, "1\n")
         except OSError as error:
             if error.errno not in GONE:  # EBUSY while it connects for the first time
-                self._going.discard(which)  # so it is tried again
+                self._deleting.discard(which)  # so it is tried again
 
 
 def _has_gone(controller: Path, inode: int) -> bool:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One revoker at work: it looks again and again whether something has to be cut, until it is told to end and may."""
+"""The revoker's main loop. It checks for due cuts until it is asked to stop, and may."""
 
 from __future__ import annotations
 
@@ -20,39 +20,42 @@ log = logging.getLogger(NAME)
 
 
 def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
-    """Until SIGTERM or SIGINT. ``trigger`` and ``kernel_log``: open for writing, for the worst case."""
-    threading.stack_size(STACK_BYTES)
-    priority.go_first(NAME)
+    """Run until SIGTERM or SIGINT.
 
-    def say(sentence: str) -> None:
-        os.write(kernel_log, f"<2>enforcer-revoker: {sentence}\n".encode(errors="backslashreplace")[:900])
-        log.critical("%s", sentence)
+    ``trigger`` and ``kernel_log`` are descriptors that are open for writing, for the worst case.
+    """
+    threading.stack_size(STACK_BYTES)
+    priority.raise_priority(NAME)
+
+    def report(message: str) -> None:
+        os.write(kernel_log, f"<2>enforcer-revoker: {message}\n".encode(errors="backslashreplace")[:900])
+        log.critical("%s", message)
 
     def reset(_why: str) -> None:
         os.write(trigger, b"b")  # Documentation/admin-guide/sysrq.rst: at once, without syncing or unmounting
 
-    def may_end() -> bool:
-        if revoker.may_end(keeper_runs=_keeper_runs(run_dir)):
+    def may_exit() -> bool:
+        if revoker.may_exit(keeper_runs=_keeper_runs(run_dir)):
             return True
-        if not told.is_set():
-            say("asked to stop, but no keeper is running: waiting to make the promised cuts first")
-            told.set()
+        if not warned.is_set():
+            report("asked to stop, but no keeper is running: waiting to make the promised cuts first")
+            warned.set()
         time.sleep(revoker.pause_s())
         return False
 
-    revoker, told = Revoker(run_dir, reset, say=say), threading.Event()
+    revoker, warned = Revoker(run_dir, reset, report=report), threading.Event()
     lock_memory(log)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the other daemons reload; here is nothing to read again
-    while not stop.wait(revoker.pause_s()) or not may_end():
+    while not stop.wait(revoker.pause_s()) or not may_exit():
         try:
-            revoker.turn()
+            revoker.tick()
         except Exception as error:
             log.exception("a turn failed")
-            if revoker.overdue():
-                revoker.give_up(str(error))
+            if revoker.is_overdue():
+                revoker.reset_machine(str(error))
 
 
 def _keeper_runs(run_dir: Path) -> bool:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A way to a LUN that the revoker can cut: a SCSI disk, a multipath map or an NVMe namespace."""
+"""A path to a LUN that the revoker can cut: a SCSI disk, a multipath map or an NVMe namespace."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from enforcer.revoker.namespaces import Namespace
 
 
 class Way(Protocol):
-    """It remembers which LUN its name stood for, and leaves another device alone that gets this name.
+    """A device that the revoker can cut.
+
+    It remembers which LUN its name stood for, and leaves another device alone that gets this name.
 
     Methods raise OSError. ``sever`` may wait for a driver.
     """
@@ -24,20 +26,29 @@ class Way(Protocol):
     kind: Kind
 
     def addresses(self) -> list[str]:
-        """Tell the address of each thing that ``sever`` would take away now."""
+        """Return the address of each thing that ``sever`` would remove now."""
 
     def sever(self) -> bool:
-        """Try to cut it for good. Returns True if no write is on its way any more, and none can follow."""
+        """Try to cut the device for good.
+
+        Returns True if no write is in flight any more, and none can follow.
+        """
 
     def back(self, *, noted: bool) -> bool:
-        """Tell whether its cut is over. ``noted``: enforcerd has not dealt with its removal yet."""
+        """Return True if its cut is over.
+
+        ``noted`` means that enforcerd has not dealt with its removal yet.
+        """
 
     def close(self) -> None:
-        """Let go of its files."""
+        """Close its files."""
 
 
 def way_of(name: str, controls: Controls, start: Callable[[Callable[[], object]], object]) -> Way:
-    """Make the way with this kernel name. ``start`` runs a job in a thread. Raises OSError if it cannot be cut."""
+    """Create the ``Way`` for a kernel name.
+
+    ``start`` runs a job in a thread. Raises OSError if the device cannot be cut.
+    """
     if name.startswith("dm-"):
         return MultipathMap(name, controls)
     if nvme_sysfs.is_namespace(name):

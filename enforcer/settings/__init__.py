@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What daemon and keeper run with: /etc/enforcer/enforcer.toml. Not policy: nothing here decides a use.
+"""The settings of daemon and keeper: /etc/enforcer/enforcer.toml.
 
-Every setting is written once, as a field with its key, default and help. The parser, the file that is installed
-and the JSON dump are made from that, and the manual page is held against it by a test, so that they cannot
-disagree. The keeper, which is small and locked into memory, reads the same file; so this module imports little.
+They are not policy: nothing here decides a use.
+
+Every setting is written once, as a field with its key, default and help. The parser, the file that is installed and the
+JSON dump are made from that, and the manual page is held against it by a test, so that they cannot disagree. The
+keeper, which is small and locked into memory, reads the same file; so this module imports little.
 """
 
 from __future__ import annotations
@@ -17,56 +19,56 @@ from typing import Any
 from enforcer.linux.files import atomic_file
 from enforcer.model.places import SETTINGS_FILE
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
-from enforcer.policy.fields import Fields
+from enforcer.policy.fields import TomlTable
 from enforcer.settings import membership, unused
 from enforcer.settings import terms as settings_terms
-from enforcer.settings.checks import LEAST_WATCHDOG_S, check
-from enforcer.settings.disks import Disks, GivenName, Known, Mark, read_disks
-from enforcer.settings.fencing import FenceAgent, Fencing, node_tables, read_nodes
+from enforcer.settings.checks import MIN_WATCHDOG_S, check
+from enforcer.settings.disks import DiskId, DiskIdKind, DiskSettings, GivenName, read_disks
+from enforcer.settings.fencing import FenceAgent, FencingSettings, node_tables, read_nodes
 from enforcer.settings.readers import read_values
 from enforcer.settings.sections import (
     SECTIONS,
     SETTINGS,
-    Cluster,
-    Daemon,
-    Findings,
-    Keeper,
-    Lvm,
-    Node,
+    ClusterSettings,
+    DaemonSettings,
+    FindingSettings,
+    KeeperSettings,
+    LvmSettings,
+    NodeSettings,
     OnConflict,
-    Paths,
+    PathSettings,
     Setting,
     Settings,
-    Store,
     StoreKind,
+    StoreSettings,
     ViewKind,
     listing,
 )
 
 __all__ = [
     "DEFAULT_PATH",
-    "LEAST_WATCHDOG_S",
+    "MIN_WATCHDOG_S",
     "SECTIONS",
     "SETTINGS",
-    "Cluster",
-    "Daemon",
-    "Disks",
+    "ClusterSettings",
+    "DaemonSettings",
+    "DiskId",
+    "DiskIdKind",
+    "DiskSettings",
     "FenceAgent",
-    "Fencing",
-    "Findings",
+    "FencingSettings",
+    "FindingSettings",
     "GivenName",
-    "Keeper",
-    "Known",
-    "Lvm",
-    "Mark",
-    "Node",
+    "KeeperSettings",
+    "LvmSettings",
+    "NodeSettings",
     "OnConflict",
-    "Paths",
+    "PathSettings",
     "Setting",
     "Settings",
     "SettingsErrors",
-    "Store",
     "StoreKind",
+    "StoreSettings",
     "ViewKind",
     "listing",
     "load",
@@ -98,114 +100,132 @@ def load(
     file = DEFAULT_PATH if path is None else str(path)
     if path is None and not os.path.lexists(file):
         return (
-            _complete(Settings()) if as_written else settings_terms.in_force(_complete(membership.in_force(Settings())))
+            _complete(Settings())
+            if as_written
+            else settings_terms.apply_terms(_complete(membership.apply_membership(Settings())))
         )
     problems: list[Problem] = []
     content = read_bytes(file, problems, euid=euid)
     if content is None:
         raise SettingsErrors(problems)
-    return _of_content(content, file, private=_private(file), fencing=fencing, as_written=as_written)
+    return _from_content(content, file, private=_is_private(file), fencing=fencing, as_written=as_written)
 
 
-def for_start(path: str | Path | None = None, *, fencing: bool = True) -> Settings:
-    """Load the file, or after a mistake in it the copy that :func:`keep_copy` has made. Raises SettingsErrors.
+def load_for_start(path: str | Path | None = None, *, fencing: bool = True) -> Settings:
+    """Load the file, or after an error in it the copy of :func:`save_copy`. Raises SettingsErrors.
 
-    The mistakes are among the warnings then. A daemon that did not start would leave the node without a gate.
+    The errors are among the warnings then. A daemon that did not start would leave the node without a gate.
     """
     file = DEFAULT_PATH if path is None else str(path)
-    last, copied = None, read_bytes(str(last_copy(file)), [])
+    last, copied = None, read_bytes(str(last_copy_path(file)), [])
     if copied is not None and copied != read_bytes(file, []):
         with contextlib.suppress(SettingsErrors):
-            last = _of_content(copied, file, private=True, fencing=fencing, as_written=False)
+            last = _from_content(copied, file, private=True, fencing=fencing, as_written=False)
     try:
         chosen = load(path, fencing=fencing or last is not None)  # all programs must choose the same content
-        if last and membership.is_same(chosen.store, last.store) and not _missing(last) and _missing(chosen):
-            raise SettingsErrors(_missing(chosen))
+        if (
+            last
+            and membership.is_same_store(chosen.store, last.store)
+            and not _missing_store_files(last)
+            and _missing_store_files(chosen)
+        ):
+            raise SettingsErrors(_missing_store_files(chosen))
     except SettingsErrors as error:
         if copied is None:
             raise
         with contextlib.suppress(SettingsErrors):  # only the file's mode may have changed
-            last = last or _of_content(copied, file, private=True, fencing=fencing, as_written=False)
+            last = last or _from_content(copied, file, private=True, fencing=fencing, as_written=False)
         if last is None:
             raise
-        said = Problem(file, 0, "has a mistake, so its last valid content holds", "Correct it, and reload")
-        return dataclasses.replace(last, warnings=(*error.problems, said))
+        warning = Problem(file, 0, "has a mistake, so its last valid content holds", "Correct it, and reload")
+        return dataclasses.replace(last, warnings=(*error.problems, warning))
     return chosen if fencing or last is None else load(path, fencing=False)
 
 
-def _missing(settings: Settings) -> list[Problem]:
-    """Find the mistyped files of [store]. They are opened only when they are needed, because some come late."""
+def _missing_store_files(settings: Settings) -> list[Problem]:
+    """Find the mistyped files of [store].
+
+    They are opened only when they are needed, because some come late.
+    """
     named = {key: getattr(settings.store, key) for key in _FILES_OF_STORE}
     absent = (key for key, name in named.items() if name and not os.path.lexists(name))
     return [Problem(settings.file, 0, f'"{key}" names no file', "Correct its path") for key in absent]
 
 
-def last_copy(file: str) -> Path:
-    """Name the copy. It lies beside the file, because only the settings tell where the state directory is."""
+def last_copy_path(file: str) -> Path:
+    """Return the path of the last valid copy.
+
+    It lies beside the file, because only the settings name the state directory.
+    """
     return Path(file).with_name(f".{Path(file).name}.last")
 
 
-def keep_copy(file: str) -> None:
-    """Copy the file for :func:`for_start`, unless it has a mistake by now. Raises OSError."""
+def save_copy(file: str) -> None:
+    """Copy the file for :func:`load_for_start`, unless it has an error by now. Raises OSError."""
     if (content := read_bytes(file, [])) is not None:
         with contextlib.suppress(SettingsErrors):
-            if not _missing(_of_content(content, file, private=_private(file), fencing=True, as_written=False)):
-                atomic_file.update(last_copy(file), content, mode=0o600)  # it may hold a password
+            if not _missing_store_files(
+                _from_content(content, file, private=_is_private(file), fencing=True, as_written=False)
+            ):
+                atomic_file.update(last_copy_path(file), content, mode=0o600)  # it may hold a password
 
 
-def _of_content(content: bytes, file: str, *, private: bool, fencing: bool, as_written: bool) -> Settings:
+def _from_content(content: bytes, file: str, *, private: bool, fencing: bool, as_written: bool) -> Settings:
     written, document = _read(content, file, private=private, fencing=fencing)
     # Before the check: a file that has lost its [store] would be refused for its cut, and the keeper would not start.
-    wanted = _checked(written if as_written or document.problems else membership.in_force(written), document)
-    return wanted if as_written else settings_terms.in_force(wanted)
+    wanted = _checked(written if as_written or document.problems else membership.apply_membership(written), document)
+    return wanted if as_written else settings_terms.apply_terms(wanted)
 
 
-def paths_for_repair(path: str | Path | None = None) -> Paths:
-    """For the ways out of the gate, which a mistake in the file must not block. Raises SettingsErrors.
+def paths_for_repair(path: str | Path | None = None) -> PathSettings:
+    """Return the paths for recovery commands, which an error in the file must not block.
 
-    In spite of a mistake, the usual paths hold if no file is named and a gate is pinned in the usual place.
+    In spite of an error, the usual paths hold if no file is named and a gate is pinned in the usual place. Raises
+    SettingsErrors.
     """
-    return for_repair(path, only_if_pinned=True).paths
+    return load_for_repair(path, only_if_pinned=True).paths
 
 
-def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) -> Settings:
-    """For the ways out. A mistake leaves the last copy, or else the defaults if it is in the usual file.
+def load_for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) -> Settings:
+    """Load the settings for recovery commands.
 
-    Raises SettingsErrors for another file.
-    ``only_if_pinned``: it raises also if no gate is pinned in the usual place, because the gate may be in another.
+    After an error it returns the last copy, or else the defaults if the error is in the usual file.
+
+    Raises SettingsErrors for another file. ``only_if_pinned``: it raises also if no gate is pinned in the usual place,
+    because the gate may be in another.
     """
     try:
-        return for_start(path, fencing=False)
+        return load_for_start(path, fencing=False)
     except SettingsErrors:
-        if path is not None or (only_if_pinned and not Path(Paths().bpffs).exists()):
+        if path is not None or (only_if_pinned and not Path(PathSettings().bpffs).exists()):
             raise
-        terms = settings_terms.read(Path(Paths().run_dir))
-        return Settings(paths=Paths(), node=terms.node if terms else Node())
+        terms = settings_terms.read(Path(PathSettings().run_dir))
+        return Settings(paths=PathSettings(), node=terms.node if terms else NodeSettings())
 
 
 def parse(content: bytes | str, file: str = "<settings>", *, private: bool = False, fencing: bool = True) -> Settings:
-    """One text as the configuration; ``private`` if nobody else can read it. Raises SettingsErrors."""
+    """Parse one text as the settings; ``private`` if nobody else can read it. Raises SettingsErrors."""
     data = content.encode("utf-8", "surrogatepass") if isinstance(content, str) else content
     return _checked(*_read(data, file, private=private, fencing=fencing))
 
 
 def _read(data: bytes, file: str, *, private: bool, fencing: bool) -> tuple[Settings, Document]:
-    """Read key by key. The document notes the mistakes."""
+    """Read the settings key by key. The document collects the problems."""
     document = parse_bytes(data, file)
-    top = Fields(document, (), document.data, SECTIONS)
+    top = TomlTable(document, (), document.data, SECTIONS)
     values: dict[str, Any] = {}  # checked by kind below; the dataclass knows the types
     for section, owner in SECTIONS.items():
-        if owner in (Fencing, Findings) and not fencing:
+        if owner in (FencingSettings, FindingSettings) and not fencing:
             continue
-        if owner is Disks:
+        if owner is DiskSettings:
             before = len(document.problems)
             values[section] = read_disks(top.table(section, _keys(top.data.get(section))))
             if not fencing and len(document.problems) > before:
                 del document.problems[before:]
-                values[section] = Disks()
+                values[section] = DiskSettings()
             continue
         keys = {setting.key: setting for setting in SETTINGS if setting.section == section}
-        nodes = node_tables(top.data.get(section), list(keys)) if owner is Fencing else []
+        nodes = node_tables(top.data.get(section), list(keys)) if owner is FencingSettings else []
         table = top.table(section, [*keys, *nodes])
         given = read_values(table, keys.values())
         if nodes:
@@ -227,7 +247,7 @@ def _keys(section: object) -> list[str]:
     return list(section) if isinstance(section, dict) else []
 
 
-def _private(file: str) -> bool:
+def _is_private(file: str) -> bool:
     try:
         return not Path(file).stat().st_mode & 0o077
     except OSError:

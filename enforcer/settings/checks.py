@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What is right key by key and wrong together."""
+"""Checks for settings that are valid one by one, but wrong together."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from enforcer.policy.document import Document
 from enforcer.policy.fields import show_duration
 from enforcer.settings.fencing import check_fencing
 from enforcer.settings.readers import path_problem
-from enforcer.settings.sections import SETTINGS, OnConflict, Settings, Store, StoreKind
+from enforcer.settings.sections import SETTINGS, OnConflict, Settings, StoreKind, StoreSettings
 
-LEAST_WATCHDOG_S = 2.0
+MIN_WATCHDOG_S = 2.0
 _TIMES = (("store", "ttl"), ("store", "renew"), ("store", "io_timeout"), ("lost", "cut"), ("lost", "watchdog_timeout"))
 _INSTEAD = {
     StoreKind.SQLITE: "no other node ever takes over what the sqlite store holds",
@@ -20,16 +20,16 @@ _INSTEAD = {
 
 
 def check(settings: Settings, document: Document) -> None:
-    """What is right key by key and wrong together."""
-    unread = {path[:2] for path in document.wrong}  # these have a stand-in value now
+    """Record a problem for settings that are valid one by one, but wrong together."""
+    unread = {path[:2] for path in document.bad_keys}  # these have a stand-in value now
     deadlines = settings.deadlines()
     if unread.isdisjoint(_TIMES) and (what := deadlines.problem()):
         places = [("store", "renew"), ("store", "ttl"), *(("lost", s.key) for s in SETTINGS if s.section == "lost")]
-        remedy = f"Raise ttl, or set renew to {show_duration(deadlines.most_renew_s)} or less"
+        remedy = f"Raise ttl, or set renew to {show_duration(deadlines.max_renew_s)} or less"
         document.problem(next((place for place in places if place in document.lines), places[1]), what, remedy)
-    if unread.isdisjoint(_TIMES) and settings.lost.watchdog and settings.lost.watchdog_timeout_s < LEAST_WATCHDOG_S:
+    if unread.isdisjoint(_TIMES) and settings.lost.watchdog and settings.lost.watchdog_timeout_s < MIN_WATCHDOG_S:
         what = "the watchdog's time-out is too short: it is programmed with half of it, in whole seconds"
-        document.problem(("lost", "watchdog_timeout"), what, f"Set it to {LEAST_WATCHDOG_S:g}s or more")
+        document.problem(("lost", "watchdog_timeout"), what, f"Set it to {MIN_WATCHDOG_S:g}s or more")
     _check_lost(settings, document)
     if settings.daemon.on_conflict is OnConflict.CUT:
         what = '"cut" cannot be done: nothing in this version ends a use by force'
@@ -49,11 +49,11 @@ def check(settings: Settings, document: Document) -> None:
 
 
 def _check_lost(settings: Settings, document: Document) -> None:
-    """A protection that was asked for and would not be there: whoever reads the file relies on it.
+    """Reject a protection that was asked for and would not exist, because readers of the file rely on it.
 
     A cut and a reset are kept before a session ends, and only etcd's has an end that is known here. A reservation needs
-    no time, but a store that keeps rosters.
-    ``hypervisor_pauses`` and ``watchdog_timeout`` ask for nothing by themselves, nor do defaults that are written out.
+    no time, but a store that keeps rosters. ``hypervisor_pauses`` and ``watchdog_timeout`` ask for nothing by
+    themselves, nor do defaults that are written out.
     """
     kind, lost = settings.store.kind, settings.lost
     stated = document.data.get("store")
@@ -66,8 +66,8 @@ def _check_lost(settings: Settings, document: Document) -> None:
             document.problem(("lost", key), what, f"Remove it: {_INSTEAD[kind]}")
 
 
-def _check_access(store: Store, document: Document) -> None:
-    """How etcd is reached: nothing half secret, and nothing that would silently not be used."""
+def _check_access(store: StoreSettings, document: Document) -> None:
+    """Check the access to etcd: nothing half secured, and nothing that would be silently unused."""
     secure = [endpoint.startswith("https:") for endpoint in store.endpoints]
     if True in secure and False in secure:
         odd = secure.index(not secure[0])
@@ -88,7 +88,7 @@ def _check_access(store: Store, document: Document) -> None:
             )
 
 
-def _check_kubernetes(store: Store, document: Document) -> None:
+def _check_kubernetes(store: StoreSettings, document: Document) -> None:
     remedy = "Run enforcer setup --kubernetes, which takes them from the kubelet"
     proofs = [key for key in ("cert", "token_file", "exec_file") if getattr(store, key)]
     if not store.endpoints:
@@ -101,7 +101,7 @@ def _check_kubernetes(store: Store, document: Document) -> None:
         document.problem(("store", proofs[1]), f'"{proofs[1]}" cannot be used with "{proofs[0]}"', "Remove one of them")
 
 
-def _check_external(store: Store, document: Document) -> None:
+def _check_external(store: StoreSettings, document: Document) -> None:
     if store.schema not in (1, 2):
         document.problem(("store", "schema"), f"there is no schema {store.schema}", "Set 1, or 2 if the peer speaks it")
     if bool(store.command) == bool(store.socket):
@@ -111,7 +111,7 @@ def _check_external(store: Store, document: Document) -> None:
         document.problem(("store", "command", 0), f'"{store.command[0]}" {what}', "Give the program's full path")
 
 
-def _check_sanlock(store: Store, document: Document) -> None:
+def _check_sanlock(store: StoreSettings, document: Document) -> None:
     for key, wrong, what, remedy in (
         ("kind", not store.device, "the sanlock store has no device", 'Set device = "/dev/disk/by-id/..."'),
         ("host_id", not 1 <= store.host_id <= 32, "the sanlock store needs a host_id", "Number the nodes from 1 to 32"),

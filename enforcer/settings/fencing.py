@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""[fencing] of the settings: which agent of the fence-agents package switches which node off.
+"""The settings section [fencing]: the agent of the fence-agents package for each node.
 
 Every table below [fencing] is a node; its ``options`` are the agent's own, as it reads them from its standard input
 (ClusterLabs/fence-agents, doc/FenceAgentAPI.md). They may hold passwords, so their values are in no message and in no
@@ -14,39 +14,39 @@ from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
 from enforcer.policy.document import Document
-from enforcer.policy.fields import Fields
+from enforcer.policy.fields import TomlTable
 from enforcer.util.redact import only_program
 
 AGENTS = "/usr/sbin"  # where the package has them
-LEAST_S, MOST_S = 1.0, 600.0
+MIN_TIMEOUT_S, MAX_TIMEOUT_S = 1.0, 600.0
 KEYS = ("agent", "options", "timeout")
-_BOOKS = "it switches nothing off"
-_PATHS = "the node stays on, cut off from the storage or the network until something gives that back"
+_SWITCHES_NOTHING_OFF = "it switches nothing off"
+_CUTS_PATHS_ONLY = "the node stays on, cut off from the storage or the network until something gives that back"
 REFUSED_AGENTS = {  # beside those that say so of themselves, which enforcer.cluster.fence_agent refuses when it asks
     "fence_ack_manual": "it takes somebody's word: enforcer fence confirm does that",
-    "fence_aws_vpc_net": _PATHS,
-    "fence_brocade": _PATHS,
-    "fence_cisco_mds": _PATHS,
+    "fence_aws_vpc_net": _CUTS_PATHS_ONLY,
+    "fence_brocade": _CUTS_PATHS_ONLY,
+    "fence_cisco_mds": _CUTS_PATHS_ONLY,
     "fence_compute": "it tells OpenStack that a host is down, which stays on",
     "fence_crosslink": "a node that answers no ping is not off",
     "fence_docker": "a container that is off does not prove that its kernel is off",
-    "fence_dummy": _BOOKS,
+    "fence_dummy": _SWITCHES_NOTHING_OFF,
     "fence_enforcer": "the node stays on; [lost] reservation is for that",
-    "fence_evacuate": _BOOKS,
-    "fence_heuristics_ping": _BOOKS,
-    "fence_heuristics_resource": _BOOKS,
-    "fence_ifmib": _PATHS,
-    "fence_kdump": _BOOKS,
+    "fence_evacuate": _SWITCHES_NOTHING_OFF,
+    "fence_heuristics_ping": _SWITCHES_NOTHING_OFF,
+    "fence_heuristics_resource": _SWITCHES_NOTHING_OFF,
+    "fence_ifmib": _CUTS_PATHS_ONLY,
+    "fence_kdump": _SWITCHES_NOTHING_OFF,
     "fence_manual": "it takes somebody's word: enforcer fence confirm does that",
-    "fence_mcdata": _PATHS,
+    "fence_mcdata": _CUTS_PATHS_ONLY,
     "fence_mpath": "the node stays on; [lost] reservation is for that",
     "fence_nova": "it is not known that what it calls off is off: fence_openstack",
-    "fence_recorder": _BOOKS,
-    "fence_sanbox2": _PATHS,
+    "fence_recorder": _SWITCHES_NOTHING_OFF,
+    "fence_sanbox2": _CUTS_PATHS_ONLY,
     "fence_sbd": "it leaves a message on a disk, which nobody may read",
     "fence_scsi": "the node stays on; [lost] reservation is for that",
-    "fence_vixel": _PATHS,
-    "fence_watchdog": _BOOKS,
+    "fence_vixel": _CUTS_PATHS_ONLY,
+    "fence_watchdog": _SWITCHES_NOTHING_OFF,
 }
 REFUSED_OPTIONS = {
     "action": "it is given by enforcerd",
@@ -67,7 +67,7 @@ _SECRET = re.compile(r"(?!.*_(script|file)$).*(pass|secret|token|community|crede
 
 @dataclass(frozen=True, slots=True)
 class FenceAgent:
-    """How one node is switched off. ``timeout_s`` is for each call of the program."""
+    """The agent that switches one node off. ``timeout_s`` is for each call of the program."""
 
     program: str  # absolute path
     options: Mapping[str, str] = field(repr=False, default_factory=dict)
@@ -75,13 +75,13 @@ class FenceAgent:
 
     @property
     def name(self) -> str:
-        """What people call it: fence_ipmilan."""
+        """The agent's short name, such as fence_ipmilan."""
         return PurePosixPath(only_program(self.program)).name
 
 
 @dataclass(frozen=True, slots=True)
-class Fencing:
-    """[fencing]"""
+class FencingSettings:
+    """The settings section [fencing]."""
 
     on_demand: bool = field(
         default=False,
@@ -103,34 +103,34 @@ class Fencing:
 
 
 def node_tables(section: object, keys: Sequence[str]) -> list[str]:
-    """The names of the tables below [fencing]: all of them are nodes."""
+    """List the names of the tables below [fencing], all of which are nodes."""
     found = section if isinstance(section, dict) else {}
     return [name for name, value in found.items() if isinstance(value, dict) and name not in keys]
 
 
-def read_nodes(section: Fields, names: Sequence[str], *, private: bool) -> dict[str, FenceAgent]:
-    """The agents of these nodes. ``private``: nobody but its owner can read the file."""
+def read_nodes(section: TomlTable, names: Sequence[str], *, private: bool) -> dict[str, FenceAgent]:
+    """Read the agents of these nodes. ``private``: nobody but its owner can read the file."""
     return {name: _read_node(section, name, private) for name in names}
 
 
-def check_fencing(fencing: Fencing, document: Document) -> None:
-    """What is right key by key and wrong together."""
+def check_fencing(fencing: FencingSettings, document: Document) -> None:
+    """Record a problem for fencing settings that are valid one by one, but wrong together."""
     if fencing.on_demand and not fencing.nodes:
         what, remedy = "on demand nobody can be fenced: no node has an agent", 'Add [fencing.NODE] with agent = "..."'
         document.problem(("fencing", "on_demand"), what, remedy)
 
 
-def _read_node(section: Fields, name: str, private: bool) -> FenceAgent:
+def _read_node(section: TomlTable, name: str, private: bool) -> FenceAgent:
     table = section.table(name, KEYS)
     if not _NODE.fullmatch(name):
         section.problem(name, f"{name!r} is not the name of a node", "Use letters, digits, dots, dashes, underscores")
     if not table.has("agent"):
         section.problem(name, f'"{name}" has no agent', 'Add agent = "fence_ipmilan", say')
-    timeout_s = table.duration("timeout", 60.0, least=LEAST_S, most=MOST_S)
+    timeout_s = table.duration("timeout", 60.0, minimum=MIN_TIMEOUT_S, maximum=MAX_TIMEOUT_S)
     return FenceAgent(_read_program(table), _read_options(table, private), timeout_s)
 
 
-def _read_program(table: Fields) -> str:
+def _read_program(table: TomlTable) -> str:
     value = table.string("agent")
     plain = PurePosixPath(value)
     if not value or not isinstance(table.data.get("agent"), str):
@@ -146,7 +146,7 @@ def _read_program(table: Fields) -> str:
     return value
 
 
-def _read_options(table: Fields, private: bool) -> dict[str, str]:
+def _read_options(table: TomlTable, private: bool) -> dict[str, str]:
     given = table.data.get("options", {})
     if not isinstance(given, dict):
         table.problem("options", '"options" must be a table', 'Write options = { ip = "192.0.2.1", plug = "1" }')

@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""[lost] of the settings: what silences this node when it cannot renew its session any more."""
+"""The settings section [lost]: what stops this node's writes when it cannot renew its session."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from enforcer.model.guarantee import Tiers, clock_may_stop
+from enforcer.model.guarantee import FencingTiers, clock_may_stop
 from enforcer.settings.eviction import Eviction
 
 
-class Pauses(StrEnum):
-    """May this machine be paused together with its clock? Then no promise about time can be kept."""
+class HypervisorPauses(StrEnum):
+    """The setting that says if this machine may be paused together with its clock.
+
+    If so, no promise about time can be kept.
+    """
 
     AUTO = "auto"  # yes on a virtual machine
     YES = "yes"
@@ -19,8 +22,8 @@ class Pauses(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
-    """[lost]"""
+class LostSettings:
+    """The settings section [lost]."""
 
     cut_s: float = field(
         default=0.0,
@@ -30,8 +33,8 @@ class Lost:
             "kind": "budget",
         },
     )
-    hypervisor_pauses: Pauses = field(
-        default=Pauses.AUTO,
+    hypervisor_pauses: HypervisorPauses = field(
+        default=HypervisorPauses.AUTO,
         metadata={
             "help": "Whether this machine can be paused or migrated: auto (yes if it is a virtual one), yes or no",
             "key": "",
@@ -81,13 +84,18 @@ class Lost:
     )
 
     @property
-    def most(self) -> Tiers:
-        """What would be promised at most, wherever this file is used: what the arithmetic must have room for."""
-        return Tiers(self.cut_s, self.watchdog_timeout_s if self.watchdog else 0.0)
+    def max_tiers(self) -> FencingTiers:
+        """The most that would be promised on any machine, for which the deadlines must leave time."""
+        return FencingTiers(self.cut_s, self.watchdog_timeout_s if self.watchdog else 0.0)
 
-    def tiers(self, cpuinfo: str) -> Tiers:
-        """What is left time for on the machine with this /proc/cpuinfo; W only once the watchdog is really held."""
+    def tiers(self, cpuinfo: str) -> FencingTiers:
+        """Return the tiers to leave time for on the machine with this /proc/cpuinfo.
+
+        The watchdog's time counts only once the watchdog is really held.
+        """
         stops = (
-            clock_may_stop(cpuinfo) if self.hypervisor_pauses is Pauses.AUTO else self.hypervisor_pauses is Pauses.YES
+            clock_may_stop(cpuinfo)
+            if self.hypervisor_pauses is HypervisorPauses.AUTO
+            else self.hypervisor_pauses is HypervisorPauses.YES
         )
-        return Tiers(pauses=True) if stops else self.most
+        return FencingTiers(pauses=True) if stops else self.max_tiers

@@ -20,11 +20,21 @@ from pathlib import Path
 from enforcer.linux.files import atomic_file
 from enforcer.linux.hardware import hardware_identity
 from enforcer.policy.document import Problem, parse_bytes
-from enforcer.policy.fields import Fields
+from enforcer.policy.fields import TomlTable
 from enforcer.settings import terms as settings_terms
-from enforcer.settings.lost import Pauses
+from enforcer.settings.lost import HypervisorPauses
 from enforcer.settings.readers import READERS, is_name
-from enforcer.settings.sections import CONFIRM, SECTIONS, SETTINGS, Change, Identity, Paths, Settings, Store, StoreKind
+from enforcer.settings.sections import (
+    CONFIRM,
+    SECTIONS,
+    SETTINGS,
+    ClusterChange,
+    PathSettings,
+    Settings,
+    StoreIdentity,
+    StoreKind,
+    StoreSettings,
+)
 
 FILE = "cluster.toml"  # in run_dir and in state_dir
 ETCD_FILE = "etcd-cluster.json"  # in state_dir; all that versions before 0.4.0 remember
@@ -41,36 +51,42 @@ class _UnknownCluster(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Memory:
-    """``machine`` has written it. ``has_peers``: another node has been seen in this cluster."""
+class _SavedMembership:
+    """The remembered membership, as written by ``machine``.
+
+    ``has_peers``: another node has been seen in this cluster.
+    """
 
     settings: Settings
     machine: str
     has_peers: bool = False
 
 
-def is_same(one: Store, other: Store) -> bool:
-    """True if both select the same leases. Another link to the same disk does."""
-    first = Identity.of(one)
-    second = Identity.of(other)
+def is_same_store(one: StoreSettings, other: StoreSettings) -> bool:
+    """Return True if both select the same leases. Another link to the same disk does."""
+    first = StoreIdentity.of(one)
+    second = StoreIdentity.of(other)
     if (first.kind, first.cluster) != (second.kind, second.cluster):
         return False
     return first.device == second.device or os.path.realpath(first.device) == os.path.realpath(second.device)
 
 
 def obstacle(settings: Settings) -> str:
-    """Tell why a program with these settings must not use any store; "" if it may."""
+    """Return why a program with these settings must not use any store; "" if it may."""
     return settings.change.obstacle if settings.change else ""
 
 
-def has_joined_in_this_boot(paths: Paths) -> bool:
-    """True if a daemon may have taken leases in this boot. Of an older version, only the keeper leaves a trace."""
+def has_joined_in_this_boot(paths: PathSettings) -> bool:
+    """Return True if a daemon may have taken leases in this boot.
+
+    Of an older version, only the keeper leaves a trace.
+    """
     if os.path.lexists(Path(paths.run_dir, FILE)):
         return True
     return _had_session(paths) and not os.path.lexists(Path(paths.state_dir, FILE))
 
 
-def _had_session(paths: Paths) -> bool:
+def _had_session(paths: PathSettings) -> bool:
     return os.path.lexists(Path(paths.run_dir, _DEADLINE_FILE))
 
 
@@ -81,29 +97,30 @@ def _this_machine() -> str:
     return f"{os.uname().nodename} {hardware}".encode("unicode_escape").decode()  # a host name can hold any bytes
 
 
-def in_force(written: Settings) -> Settings:
-    """Return the settings in force. Their ``change`` and their first warning tell of another cluster."""
-    chosen = _stay(written)
+def apply_membership(written: Settings) -> Settings:
+    """Return the settings in force. Their ``change`` and first warning report another cluster."""
+    chosen = _keep_remembered_cluster(written)
     if chosen.change is None:
         return chosen
     warning = Problem(written.file or "enforcer.toml", 0, str(chosen.change), chosen.change.remedy)
     return replace(chosen, warnings=(warning, *chosen.warnings))
 
 
-def _stay(written: Settings) -> Settings:
-    named = Identity.of(written.store)
+def _keep_remembered_cluster(written: Settings) -> Settings:
+    named = StoreIdentity.of(written.store)
     terms = _binding_terms(written.paths)
     try:
-        memory = _recall(written.paths)
+        memory = _read_saved(written.paths)
         if terms and (memory is None or memory.settings.store.kind is StoreKind.SQLITE):
-            memory = _Memory(terms, _this_machine())  # the memory is written beside the first grants, and may be late
-        memory = memory or _recall_from_older_version(written)
+            # The memory is written beside the first grants, and may be late.
+            memory = _SavedMembership(terms, _this_machine())
+        memory = memory or _read_saved_by_older_version(written)
     except _UnknownCluster as error:
-        return replace(written, change=Change(named, None, str(error)))
-    if memory is None or not _leaves(memory.settings.store, written.store):
+        return replace(written, change=ClusterChange(named, None, str(error)))
+    if memory is None or not _leaves_cluster(memory.settings.store, written.store):
         return written
     known = memory.settings
-    change = Change(named, Identity.of(known.store))
+    change = ClusterChange(named, StoreIdentity.of(known.store))
     store = known.store
     if store.kind is StoreKind.EXTERNAL and not store.socket:
         if written.store.kind is not StoreKind.EXTERNAL:
@@ -111,39 +128,42 @@ def _stay(written: Settings) -> Settings:
             return replace(written, change=replace(change, obstacle=why))
         store = replace(store, command=written.store.command, socket=written.store.socket)
     # A lease of this boot proves that this machine was there, whatever it is called by now.
-    if doubt := "" if terms and settings_terms.are_for(terms, store) else _doubt(memory, written):
-        change = replace(change, obstacle=f"it remembers {change.remembered}, but {doubt}")
+    if reason := "" if terms and settings_terms.belong_to_store(terms, store) else _uncertainty_reason(memory, written):
+        change = replace(change, obstacle=f"it remembers {change.remembered}, but {reason}")
     lost = known.lost
-    if written.lost.hypervisor_pauses is Pauses.YES:  # that is a fact of the machine, in whatever cluster
-        lost = replace(lost, hypervisor_pauses=Pauses.YES)
-    return replace(written, node=written.node if doubt else known.node, store=store, lost=lost, change=change)
+    if written.lost.hypervisor_pauses is HypervisorPauses.YES:  # that is a fact of the machine, in whatever cluster
+        lost = replace(lost, hypervisor_pauses=HypervisorPauses.YES)
+    return replace(written, node=written.node if reason else known.node, store=store, lost=lost, change=change)
 
 
-def _binding_terms(paths: Paths) -> Settings | None:
+def _binding_terms(paths: PathSettings) -> Settings | None:
     run_dir = Path(paths.run_dir)
     terms = settings_terms.read(run_dir)
     return terms if terms and settings_terms.may_hold_leases(run_dir, terms.store) else None
 
 
-def _doubt(memory: _Memory, written: Settings) -> str:
-    """Tell why the memory may be wrong, and the settings right. By staying, the node would make a second writer."""
+def _uncertainty_reason(memory: _SavedMembership, written: Settings) -> str:
+    """Return why the memory may be wrong and the settings right, or "".
+
+    By staying, the node would then make a second writer.
+    """
     known = memory.settings
     if memory.machine != _this_machine() or written.node.name not in ("", os.uname().nodename, known.node.name):
         return "under another name or on another machine"
     in_this_boot = has_joined_in_this_boot(written.paths) or _had_session(written.paths)
     # Early in a boot, the links to sanlock's disk are missing, so two of them look like two disks.
-    only_the_disk = is_same(known.store, replace(written.store, device=known.store.device))
+    only_the_disk = is_same_store(known.store, replace(written.store, device=known.store.device))
     return "" if in_this_boot or memory.has_peers or only_the_disk else "no other node there"
 
 
 def remember(settings: Settings, *, has_peers: bool = False) -> None:
     """Write down the cluster that has answered, unless another one is remembered. Raises OSError."""
     with contextlib.suppress(_UnknownCluster):  # a damaged file is mended
-        if before := _recall(settings.paths):
-            if _leaves(before.settings.store, settings.store):
+        if before := _read_saved(settings.paths):
+            if _leaves_cluster(before.settings.store, settings.store):
                 return
-            has_peers |= before.has_peers and is_same(before.settings.store, settings.store)
-    memory = _Memory(settings, _this_machine(), has_peers)
+            has_peers |= before.has_peers and is_same_store(before.settings.store, settings.store)
+    memory = _SavedMembership(settings, _this_machine(), has_peers)
     try:
         _write(Path(settings.paths.run_dir), memory)
     except OSError:
@@ -151,34 +171,34 @@ def remember(settings: Settings, *, has_peers: bool = False) -> None:
     _write(Path(settings.paths.state_dir), memory)
 
 
-def take_other_link(written: Settings) -> None:
+def remember_other_link(written: Settings) -> None:
     """For the next boot, remember sanlock's disk by the link that the settings name. Raises OSError."""
     with contextlib.suppress(_UnknownCluster):
-        memory = _recall(written.paths)
+        memory = _read_saved(written.paths)
         if memory is None:
             return
         store = memory.settings.store
-        if store.device != written.store.device and is_same(store, written.store):
+        if store.device != written.store.device and is_same_store(store, written.store):
             known = replace(memory.settings, store=replace(store, device=written.store.device))
             _write(Path(written.paths.state_dir), replace(memory, settings=known))
 
 
 def confirm(written: Settings) -> None:
     """Remember this cluster instead of any other. Raises OSError, and the old one counts then."""
-    _write(Path(written.paths.state_dir), _Memory(written, _this_machine()))
+    _write(Path(written.paths.state_dir), _SavedMembership(written, _this_machine()))
     run_dir = Path(written.paths.run_dir)
     (run_dir / FILE).unlink(missing_ok=True)
     if terms := settings_terms.read(run_dir):
         with contextlib.suppress(OSError):
-            settings_terms.free_marker(run_dir, terms.store).touch()  # the caller has seen that no lease is left
+            settings_terms.no_lease_marker(run_dir, terms.store).touch()  # the caller has seen that no lease is left
 
 
-def _leaves(before: Store, now: Store) -> bool:
-    """The sqlite store has no other nodes, so nobody is left behind there."""
-    return before.kind is not StoreKind.SQLITE and not is_same(before, now)
+def _leaves_cluster(before: StoreSettings, now: StoreSettings) -> bool:
+    """Return True if the change of store leaves other nodes behind. The sqlite store has none."""
+    return before.kind is not StoreKind.SQLITE and not is_same_store(before, now)
 
 
-def _write(directory: Path, memory: _Memory) -> None:
+def _write(directory: Path, memory: _SavedMembership) -> None:
     try:
         content = _text(memory).encode()
         _parse(content)
@@ -188,7 +208,7 @@ def _write(directory: Path, memory: _Memory) -> None:
     atomic_file.update(directory / FILE, content, mode=0o600)
 
 
-def _text(memory: _Memory) -> str:
+def _text(memory: _SavedMembership) -> str:
     import json
 
     values = memory.settings.as_dict()
@@ -207,7 +227,7 @@ def _text(memory: _Memory) -> str:
     return "\n".join([*lines, _LAST_LINE, ""]).replace("\x7f", r"\u007f")  # else JSON's values are TOML as well
 
 
-def _recall(paths: Paths) -> _Memory | None:
+def _read_saved(paths: PathSettings) -> _SavedMembership | None:
     """Read the first good copy; None if there is no copy. Raises _UnknownCluster if all are damaged."""
     damage = None
     for file in (Path(paths.run_dir, FILE), Path(paths.state_dir, FILE)):
@@ -226,10 +246,10 @@ def _recall(paths: Paths) -> _Memory | None:
     return None
 
 
-def _parse(content: bytes) -> _Memory:
-    """Raises ValueError."""
+def _parse(content: bytes) -> _SavedMembership:
+    """Parse the saved membership. Raises ValueError."""
     document = parse_bytes(content, FILE)
-    top = Fields(document, (), document.data, (*_SECTIONS, "joined"))
+    top = TomlTable(document, (), document.data, (*_SECTIONS, "joined"))
     sections = {}
     for section in _SECTIONS:
         keys = {each.key: each for each in SETTINGS if each.section == section}
@@ -237,14 +257,14 @@ def _parse(content: bytes) -> _Memory:
         given = {each.attribute: READERS[each.kind](table, each) for key, each in keys.items() if table.has(key)}
         sections[section] = SECTIONS[section](**given)
     joined = top.table("joined", ("machine", "has_peers"))
-    memory = _Memory(Settings(**sections), joined.string("machine"), joined.boolean("has_peers") is True)
+    memory = _SavedMembership(Settings(**sections), joined.string("machine"), joined.boolean("has_peers") is True)
     whole = content.endswith(f"\n{_LAST_LINE}\n".encode()) and all(("store", key) in document.lines for key in _ALWAYS)
     if document.problems or not whole:
         raise ValueError(FILE)
     return memory
 
 
-def _recall_from_older_version(written: Settings) -> _Memory | None:
+def _read_saved_by_older_version(written: Settings) -> _SavedMembership | None:
     """Find the one etcd cluster that an older version has used, if the settings name a new one.
 
     That version has noted each name that it ever used, and not which came last. Raises _UnknownCluster for several,
@@ -265,4 +285,4 @@ def _recall_from_older_version(written: Settings) -> _Memory | None:
         return None
     if len(used) > 1:
         raise _UnknownCluster(f"it has been in several others ({', '.join(used)})")
-    return _Memory(replace(written, store=replace(written.store, cluster=used[0])), _this_machine())
+    return _SavedMembership(replace(written, store=replace(written.store, cluster=used[0])), _this_machine())

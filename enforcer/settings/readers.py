@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How the value of a key is read, by the kind of its setting; what is wrong is named with file and line."""
+"""Read the value of a key by the kind of its setting, and report problems with file and line."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import os
 import re
 from collections.abc import Callable, Iterable
 
-from enforcer.policy.fields import Fields
+from enforcer.policy.fields import TomlTable
 from enforcer.settings.eviction import Eviction
-from enforcer.settings.lost import Pauses
+from enforcer.settings.lost import HypervisorPauses
 from enforcer.settings.sections import OnConflict, Setting, StoreKind, ViewKind
 
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,252}[A-Za-z0-9])?")  # it becomes part of a key in the store
@@ -20,7 +20,7 @@ def is_name(value: str) -> bool:
     return _NAME.fullmatch(value) is not None
 
 
-def _read_name(table: Fields, setting: Setting) -> str:
+def _read_name(table: TomlTable, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and not is_name(value):
         remedy = "Use letters, digits, dots, dashes and underscores, a letter or digit first and last"
@@ -36,7 +36,7 @@ def path_problem(value: str) -> str:
     return ""
 
 
-def _read_path(table: Fields, setting: Setting) -> str:
+def _read_path(table: TomlTable, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and (what := path_problem(value)):
         secret = setting.key in ("password_file", "token_file", "exec_file")  # perhaps it is the secret itself
@@ -45,7 +45,7 @@ def _read_path(table: Fields, setting: Setting) -> str:
     return value
 
 
-def _read_paths(table: Fields, setting: Setting) -> tuple[str, ...]:
+def _read_paths(table: TomlTable, setting: Setting) -> tuple[str, ...]:
     values = table.strings(setting.key, one=False)
     for index, value in enumerate(values):
         if what := path_problem(value):
@@ -62,7 +62,10 @@ def urls_in(pasted: str) -> list[str]:
 
 
 def _url_problem(url: str, usual_port: int) -> tuple[str, str] | None:
-    """Name the cause and the remedy. Neither scheme nor port is guessed: one decides on TLS, and proxies use 443."""
+    """Return a URL's problem and remedy, or None.
+
+    Neither scheme nor port is guessed: one decides on TLS, and proxies use 443.
+    """
     if re.match(r"[\w.-]+=http", url):
         return "it looks like a peer URL of --initial-cluster", "Write the client URL, as etcdctl member list shows it"
     if not (found := _URL.fullmatch(url)):
@@ -77,7 +80,7 @@ def _url_problem(url: str, usual_port: int) -> tuple[str, str] | None:
     return ("it has a path", remedy) if path not in ("", "/") else None
 
 
-def _read_endpoints(table: Fields, key: str) -> tuple[str, ...]:
+def _read_endpoints(table: TomlTable, key: str) -> tuple[str, ...]:
     found = []
     usual_port = 6443 if table.data.get("kind") == StoreKind.KUBERNETES else 2379
     for index, value in enumerate(table.strings(key)):
@@ -91,7 +94,7 @@ def _read_endpoints(table: Fields, key: str) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _read_strings(table: Fields, setting: Setting) -> tuple[str, ...]:
+def _read_strings(table: TomlTable, setting: Setting) -> tuple[str, ...]:
     if setting.key == "endpoints":
         return _read_endpoints(table, setting.key)
     values = table.strings(setting.key, one=False)
@@ -101,7 +104,7 @@ def _read_strings(table: Fields, setting: Setting) -> tuple[str, ...]:
     return values
 
 
-def _read_groups(table: Fields, setting: Setting) -> tuple[str, ...]:
+def _read_groups(table: TomlTable, setting: Setting) -> tuple[str, ...]:
     values = tuple(re.sub(r"(?i)^vg:", "", value) for value in table.strings(setting.key, one=False))
     for index, value in enumerate(values):
         if not re.fullmatch(r"[\w+.*?-]+", value, re.ASCII):
@@ -109,7 +112,7 @@ def _read_groups(table: Fields, setting: Setting) -> tuple[str, ...]:
     return values
 
 
-def _read_codes(table: Fields, setting: Setting) -> tuple[str, ...]:
+def _read_codes(table: TomlTable, setting: Setting) -> tuple[str, ...]:
     from difflib import get_close_matches
 
     from enforcer.model.findings import CODES, NEVER_ACCEPTED
@@ -125,30 +128,30 @@ def _read_codes(table: Fields, setting: Setting) -> tuple[str, ...]:
     return values
 
 
-def _read_word(table: Fields, setting: Setting) -> str:
+def _read_word(table: TomlTable, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and (not value.strip() or not value.isprintable()):
         table.problem(setting.key, f'"{setting.key}" is empty or not printable', "Write it out, or leave it out")
     return value
 
 
-def _read_duration(table: Fields, setting: Setting) -> float:
-    return table.duration(setting.key, 1.0, least=0.1, most=3600.0)
+def _read_duration(table: TomlTable, setting: Setting) -> float:
+    return table.duration(setting.key, 1.0, minimum=0.1, maximum=3600.0)
 
 
-def _read_budget(table: Fields, setting: Setting) -> float:
-    return table.duration(setting.key, 0.0, most=3600.0)
+def _read_budget(table: TomlTable, setting: Setting) -> float:
+    return table.duration(setting.key, 0.0, maximum=3600.0)
 
 
-def _read_eviction(table: Fields, setting: Setting) -> Eviction:
+def _read_eviction(table: TomlTable, setting: Setting) -> Eviction:
     return table.choice(setting.key, Eviction, Eviction.AUTO)
 
 
-def _read_pauses(table: Fields, setting: Setting) -> Pauses:
-    return table.choice(setting.key, Pauses, Pauses.AUTO)
+def _read_pauses(table: TomlTable, setting: Setting) -> HypervisorPauses:
+    return table.choice(setting.key, HypervisorPauses, HypervisorPauses.AUTO)
 
 
-def _read_number(table: Fields, setting: Setting) -> int:
+def _read_number(table: TomlTable, setting: Setting) -> int:
     value = table.data[setting.key]
     if type(value) is not int:
         table.problem(setting.key, f'"{setting.key}" is not a whole number', "Write it without quotes")
@@ -156,23 +159,23 @@ def _read_number(table: Fields, setting: Setting) -> int:
     return value
 
 
-def _read_boolean(table: Fields, setting: Setting) -> bool:
+def _read_boolean(table: TomlTable, setting: Setting) -> bool:
     return table.boolean(setting.key) is True
 
 
-def _read_store(table: Fields, setting: Setting) -> StoreKind:
+def _read_store(table: TomlTable, setting: Setting) -> StoreKind:
     return table.choice(setting.key, StoreKind, StoreKind.SQLITE)
 
 
-def _read_conflict(table: Fields, setting: Setting) -> OnConflict:
+def _read_conflict(table: TomlTable, setting: Setting) -> OnConflict:
     return table.choice(setting.key, OnConflict, OnConflict.ALERT)
 
 
-def _read_view(table: Fields, setting: Setting) -> ViewKind:
+def _read_view(table: TomlTable, setting: Setting) -> ViewKind:
     return table.choice(setting.key, ViewKind, ViewKind.NONE)
 
 
-READERS: dict[str, Callable[[Fields, Setting], object]] = {
+READERS: dict[str, Callable[[TomlTable, Setting], object]] = {
     "name": _read_name,
     "word": _read_word,
     "path": _read_path,
@@ -192,8 +195,8 @@ READERS: dict[str, Callable[[Fields, Setting], object]] = {
 }
 
 
-def read_values(table: Fields, settings: Iterable[Setting]) -> dict[str, object]:
-    """Read what the table says of these settings, by attribute.
+def read_values(table: TomlTable, settings: Iterable[Setting]) -> dict[str, object]:
+    """Read these settings from the table, by attribute.
 
     An empty default that is written out counts as left out. Any other empty value is a mistake: a template may have
     lost its variable, and ``cluster = ""`` must not lead into the default cluster.

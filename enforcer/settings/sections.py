@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What can be set: each setting is a field with its key, default and help."""
+"""All settings, each as a field with its key, default and help."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import TypeVar
 from enforcer.model.deadlines import Deadlines
 from enforcer.policy.document import Problem
 from enforcer.policy.fields import show_duration
-from enforcer.settings.disks import Disks
-from enforcer.settings.fencing import Fencing
-from enforcer.settings.lost import Lost
+from enforcer.settings.disks import DiskSettings
+from enforcer.settings.fencing import FencingSettings
+from enforcer.settings.lost import LostSettings
 
 T = TypeVar("T")
 CONFIRM = "enforcer store confirm"
@@ -30,34 +30,37 @@ class StoreKind(StrEnum):
 
 
 class OnConflict(StrEnum):
-    """What a node does about its own use of what is leased to another; it is told in any case."""
+    """A node's reaction to its own use of what is leased to another. It is reported in any case."""
 
     ALERT = "alert"
     CUT = "cut"
 
 
 class ViewKind(StrEnum):
-    """Cluster managers whose word counts beside the store's."""
+    """Cluster managers that are consulted in addition to the store."""
 
     NONE = "none"
     PACEMAKER = "pacemaker"
 
 
 def _setting(default: T, help_text: str, *, key: str = "", kind: str = "string") -> T:
-    """A field of a section. ``kind``: string, name, word, path, paths, strings, number, duration, store, conflict."""
+    """Declare a field of a section.
+
+    ``kind``: string, name, word, path, paths, strings, number, duration, store, conflict.
+    """
     return field(default=default, metadata={"help": help_text, "key": key, "kind": kind})
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
-    """[node]"""
+class NodeSettings:
+    """The settings section [node]."""
 
     name: str = _setting("", "This node's name in the cluster; the kernel's hostname if empty", kind="name")
 
 
 @dataclass(frozen=True, slots=True)
-class Store:
-    """[store]"""
+class StoreSettings:
+    """The settings section [store]."""
 
     kind: StoreKind = _setting(  # noqa: RUF009, it is a field()
         StoreKind.SQLITE,
@@ -105,16 +108,18 @@ class Store:
 
     @property
     def knows_extents(self) -> bool:
-        """Whether it keeps leases over the same sectors apart."""
+        """True if the store keeps leases over the same sectors apart."""
         return self.kind is not StoreKind.EXTERNAL or self.schema > 1
 
     @property
     def renews(self) -> bool:
-        """Whether the keeper tells the kernel until when this node's leases are live."""
+        """True if the keeper gives the kernel a deadline for this node's leases."""
         return self.kind in (StoreKind.ETCD, StoreKind.SANLOCK, StoreKind.KUBERNETES)
 
     def deadlines(self) -> Deadlines:
-        """The arithmetic of this node's session; etcd grants whole seconds only, sanlock has its own times.
+        """Return the deadlines of this node's session.
+
+        etcd grants whole seconds only, and sanlock has its own times.
 
         sanlock renews every 2 io_timeouts and gives up after 8 (src/timeouts.c); others wait for 60 s more.
         """
@@ -124,7 +129,7 @@ class Store:
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class StoreIdentity:
     """The settings that select a set of leases. Those that a store ignores are empty."""
 
     kind: StoreKind
@@ -132,7 +137,7 @@ class Identity:
     device: str = ""
 
     @classmethod
-    def of(cls, store: Store) -> Identity:
+    def of(cls, store: StoreSettings) -> StoreIdentity:
         named = store.kind not in (StoreKind.SQLITE, StoreKind.KUBERNETES)
         return cls(store.kind, store.cluster if named else "", store.device if store.kind is StoreKind.SANLOCK else "")
 
@@ -143,11 +148,14 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
-    """An unconfirmed change of the cluster. ``obstacle``: why the node cannot stay where it was; "" if it does."""
+class ClusterChange:
+    """An unconfirmed change of the cluster.
 
-    named: Identity
-    remembered: Identity | None
+    ``obstacle`` is why the node cannot stay where it was; "" if it does.
+    """
+
+    named: StoreIdentity
+    remembered: StoreIdentity | None
     obstacle: str = ""
 
     def __str__(self) -> str:
@@ -167,8 +175,8 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
-    """[cluster]"""
+class ClusterSettings:
+    """The settings section [cluster]."""
 
     view: ViewKind = _setting(  # noqa: RUF009, it is a field()
         ViewKind.NONE, "The cluster manager to consult in addition to the store: none or pacemaker", kind="view"
@@ -179,8 +187,8 @@ class Cluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Lvm:
-    """[lvm]"""
+class LvmSettings:
+    """The settings section [lvm]."""
 
     programs: tuple[str, ...] = _setting(
         ("/usr/sbin/lvm", "/sbin/lvm"),
@@ -193,8 +201,8 @@ class Lvm:
 
 
 @dataclass(frozen=True, slots=True)
-class Paths:
-    """[paths]"""
+class PathSettings:
+    """The settings section [paths]."""
 
     state_dir: str = _setting("/var/lib/enforcer", "Directory for the state that must survive a reboot", kind="path")
     run_dir: str = _setting(
@@ -212,8 +220,8 @@ class Paths:
 
 
 @dataclass(frozen=True, slots=True)
-class Daemon:
-    """[daemon]"""
+class DaemonSettings:
+    """The settings section [daemon]."""
 
     group: str = _setting("enforcer", "Group that may read status and leases from the control socket", kind="name")
     on_conflict: OnConflict = _setting(  # noqa: RUF009, it is a field()
@@ -227,8 +235,8 @@ class Daemon:
 
 
 @dataclass(frozen=True, slots=True)
-class Keeper:
-    """[keeper]"""
+class KeeperSettings:
+    """The settings section [keeper]."""
 
     restart: tuple[str, ...] = _setting(
         ("systemctl", "restart", "enforcerd.service"),
@@ -244,8 +252,8 @@ class Keeper:
 
 
 @dataclass(frozen=True, slots=True)
-class Findings:
-    """[findings]"""
+class FindingSettings:
+    """The settings section [findings]."""
 
     accept: tuple[str, ...] = _setting(
         (),
@@ -258,41 +266,41 @@ class Findings:
 class Settings:
     """All sections. ``settings.store.ttl_s`` is in seconds, as every name that ends in ``_s``."""
 
-    node: Node = field(default_factory=Node)
-    store: Store = field(default_factory=Store)
-    cluster: Cluster = field(default_factory=Cluster)
-    paths: Paths = field(default_factory=Paths)
-    daemon: Daemon = field(default_factory=Daemon)
-    keeper: Keeper = field(default_factory=Keeper)
-    lost: Lost = field(default_factory=Lost)
-    fencing: Fencing = field(default_factory=Fencing)
+    node: NodeSettings = field(default_factory=NodeSettings)
+    store: StoreSettings = field(default_factory=StoreSettings)
+    cluster: ClusterSettings = field(default_factory=ClusterSettings)
+    paths: PathSettings = field(default_factory=PathSettings)
+    daemon: DaemonSettings = field(default_factory=DaemonSettings)
+    keeper: KeeperSettings = field(default_factory=KeeperSettings)
+    lost: LostSettings = field(default_factory=LostSettings)
+    fencing: FencingSettings = field(default_factory=FencingSettings)
     file: str = ""  # where they came from; empty for the defaults
-    disks: Disks = field(default_factory=Disks)
-    lvm: Lvm = field(default_factory=Lvm)
+    disks: DiskSettings = field(default_factory=DiskSettings)
+    lvm: LvmSettings = field(default_factory=LvmSettings)
     warnings: tuple[Problem, ...] = field(default=(), compare=False)  # of keys in the file that have no effect
-    findings: Findings = field(default_factory=Findings)
-    change: Change | None = field(default=None, compare=False)  # the file names another cluster than these
+    findings: FindingSettings = field(default_factory=FindingSettings)
+    change: ClusterChange | None = field(default=None, compare=False)  # the file names another cluster than these
     wanted: Settings | None = field(default=None, compare=False)  # if the terms of this boot hold some of them back
 
     def deadlines(self) -> Deadlines:
-        """The arithmetic of this node's session, with all that [lost] wants done before its end."""
-        store, most = self.store, self.lost.most
+        """Return the deadlines of this node's session, with time for all that [lost] wants done."""
+        store, tiers = self.store, self.lost.max_tiers
         if store.kind is not StoreKind.ETCD:  # no session, so nothing ends
             return store.deadlines()
-        return dataclasses.replace(store.deadlines(), cut_s=most.cut_s, watchdog_s=most.watchdog_s)
+        return dataclasses.replace(store.deadlines(), cut_s=tiers.cut_s, watchdog_s=tiers.watchdog_s)
 
     def as_dict(self) -> dict[str, dict[str, object]]:
-        """For JSON: section -> key -> value as it would stand in the file."""
+        """Return the settings for JSON: section -> key -> value as it would be written in the file."""
         result: dict[str, dict[str, object]] = {}
         for setting in SETTINGS:
             value = getattr(getattr(self, setting.section), setting.attribute)
-            result.setdefault(setting.section, {})[setting.key] = _shown(setting.kind, value)
+            result.setdefault(setting.section, {})[setting.key] = _file_value(setting.kind, value)
         return {**result, "disks": self.disks.as_dict()} if self.disks.names else result
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One line of the listing."""
+    """The description of one setting: section, key, kind, default and help."""
 
     section: str
     key: str
@@ -302,24 +310,24 @@ class Setting:
     help: str
 
 
-def _shown(kind: str, value: object) -> object:
+def _file_value(kind: str, value: object) -> object:
     if kind in ("duration", "budget") and isinstance(value, float):
         return show_duration(value)
     return list(value) if isinstance(value, tuple) else value
 
 
 SECTIONS: dict[str, type] = {
-    "node": Node,
-    "store": Store,
-    "cluster": Cluster,
-    "lvm": Lvm,
-    "paths": Paths,
-    "daemon": Daemon,
-    "keeper": Keeper,
-    "findings": Findings,
-    "lost": Lost,
-    "fencing": Fencing,
-    "disks": Disks,
+    "node": NodeSettings,
+    "store": StoreSettings,
+    "cluster": ClusterSettings,
+    "lvm": LvmSettings,
+    "paths": PathSettings,
+    "daemon": DaemonSettings,
+    "keeper": KeeperSettings,
+    "findings": FindingSettings,
+    "lost": LostSettings,
+    "fencing": FencingSettings,
+    "disks": DiskSettings,
 }
 EXAMPLES = {  # for the listing, of sections whose keys are names
     "disks": (
@@ -333,7 +341,7 @@ SETTINGS: tuple[Setting, ...] = tuple(
         item.metadata["key"] or item.name,
         item.name,
         item.metadata["kind"],
-        _shown(item.metadata["kind"], item.default),
+        _file_value(item.metadata["kind"], item.default),
         item.metadata["help"],
     )
     for section, owner in SECTIONS.items()
@@ -343,7 +351,7 @@ SETTINGS: tuple[Setting, ...] = tuple(
 
 
 def listing() -> str:
-    """Every setting with its default, as a configuration file that changes nothing."""
+    """Return every setting with its default, as a configuration file that changes nothing."""
     import json  # JSON strings and lists of them are TOML as well
 
     lines: list[str] = []

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from enforcer.settings.sections import SETTINGS, Identity, Settings, Store
+from enforcer.settings.sections import SETTINGS, Settings, StoreIdentity, StoreSettings
 
 FILE = "terms.json"
 WATCHDOG_RUNS = "watchdog-runs"  # a keeper has started it, and has not stopped it
@@ -34,26 +34,29 @@ def read(run_dir: Path) -> Settings | None:
     import json
 
     with contextlib.suppress(*UNREADABLE):
-        told = json.loads((run_dir / FILE).read_bytes())
-        return with_values(Settings(), told) if told["node.name"] else None
+        stored = json.loads((run_dir / FILE).read_bytes())
+        return with_values(Settings(), stored) if stored["node.name"] else None
     return None
 
 
-def are_for(terms: Settings, store: Store) -> bool:
-    """Tell whether the terms belong to this store. The links to sanlock's disk may differ."""
-    return replace(Identity.of(terms.store), device="") == replace(Identity.of(store), device="")
+def belong_to_store(terms: Settings, store: StoreSettings) -> bool:
+    """Return True if the terms belong to this store. The links to sanlock's disk may differ."""
+    return replace(StoreIdentity.of(terms.store), device="") == replace(StoreIdentity.of(store), device="")
 
 
-def free_marker(run_dir: Path, store: Store) -> Path:
-    """Name the file that exists while this node has no lease of a disk in that store, and asks for none."""
+def no_lease_marker(run_dir: Path, store: StoreSettings) -> Path:
+    """Return the path of the file that exists while this node has, and asks for, no disk lease there."""
     return run_dir / f"no-lease-in-{store.kind}"
 
 
-def may_hold_leases(run_dir: Path, store: Store) -> bool:
-    """The marker stands for the leases of disks. Named leases have their own file: see ``node/named.py``."""
+def may_hold_leases(run_dir: Path, store: StoreSettings) -> bool:
+    """Return True if this node may hold a lease in that store.
+
+    The marker stands for the leases of disks. Named leases have their own file: see ``lost/named.py``.
+    """
     import json
 
-    if not os.path.lexists(free_marker(run_dir, store)):
+    if not os.path.lexists(no_lease_marker(run_dir, store)):
         return True
     try:
         return any(each["token"] or each["promised"] for each in json.loads((run_dir / "named.json").read_bytes()))
@@ -64,26 +67,26 @@ def may_hold_leases(run_dir: Path, store: Store) -> bool:
 
 
 def watchdog_never_stops(run_dir: Path) -> bool:
-    """Tell whether a keeper has started a watchdog that only a reboot stops."""
+    """Return True if a keeper has started a watchdog that only a reboot stops."""
     try:
         return (run_dir / WATCHDOG_RUNS).read_text() == NOWAYOUT
     except OSError:
         return False
 
 
-def in_force(wanted: Settings) -> Settings:
+def apply_terms(wanted: Settings) -> Settings:
     """Put the terms in the place of the settings that differ from them."""
     terms = read(Path(wanted.paths.run_dir))
-    return under(terms, wanted) if terms and are_for(terms, wanted.store) else wanted
+    return with_terms(terms, wanted) if terms and belong_to_store(terms, wanted.store) else wanted
 
 
-def as_wanted(chosen: Settings) -> Settings:
-    """Undo :func:`in_force`."""
+def without_terms(chosen: Settings) -> Settings:
+    """Undo :func:`apply_terms`."""
     wanted = chosen.wanted or chosen
     return replace(chosen, node=wanted.node, store=wanted.store, lost=wanted.lost, wanted=None)
 
 
-def under(terms: Settings, wanted: Settings) -> Settings:
+def with_terms(terms: Settings, wanted: Settings) -> Settings:
     """Give the wanted settings the name and the times of these terms."""
     lost = replace(wanted.lost, **{name: getattr(terms.lost, name) for name in _TIMES})
     chosen = replace(wanted, node=terms.node, lost=lost)
@@ -95,15 +98,15 @@ def under(terms: Settings, wanted: Settings) -> Settings:
 
 
 def values(terms: Settings) -> dict[str, object]:
-    """The content of the file. All of [store] is kept, for a node that must stay in it."""
+    """Return the content of the file. All of [store] is kept, for a node that must stay in it."""
     return {name: getattr(getattr(terms, each.section), each.attribute) for name, each in _KEPT.items()}
 
 
-def with_values(settings: Settings, told: Mapping[str, Any]) -> Settings:
-    """Take over what :func:`values` has told. Raises ValueError, TypeError."""
+def with_values(settings: Settings, stored: Mapping[str, Any]) -> Settings:
+    """Apply what :func:`values` has returned to the settings. Raises ValueError, TypeError."""
     given: dict[str, dict[str, Any]] = {}
-    for name in _KEPT.keys() & told.keys():
+    for name in _KEPT.keys() & stored.keys():
         each = _KEPT[name]
         kind = type(getattr(getattr(settings, each.section), each.attribute))
-        given.setdefault(each.section, {})[each.attribute] = kind(told[name])
+        given.setdefault(each.section, {})[each.attribute] = kind(stored[name])
     return replace(settings, **{name: replace(getattr(settings, name), **some) for name, some in given.items()})

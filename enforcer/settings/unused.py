@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Warnings for settings that have no effect. They are no errors, because earlier versions took such files."""
+"""Warnings for settings that have no effect.
+
+They are no errors, because earlier versions accepted such files.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.policy.document import Document, Problem, pasted_values
-from enforcer.settings.lost import Pauses
+from enforcer.policy.document import Document, Problem, pasted_value_warnings
+from enforcer.settings.lost import HypervisorPauses
 from enforcer.settings.sections import SETTINGS, Settings, StoreKind, ViewKind
 
 _OF_SERVERS = ("endpoints", "ca", "cert", "key", "server_name", "ttl", "renew")  # Kubernetes has these too
@@ -21,12 +24,20 @@ _SHARED = "choose a store that all nodes share with kind in [store]"
 
 
 def warnings(settings: Settings, document: Document) -> tuple[Problem, ...]:
-    """One warning for each ignored key, in the order of the file. A default that is written out gets none."""
+    """Return one warning for each ignored key, in the order of the file.
+
+    A default that is written out gets none.
+    """
     values = settings.as_dict()
     changed = {(each.section, each.key) for each in SETTINGS if values[each.section][each.key] != each.default}
     found = [
-        Problem(document.file, document.line((section, key)), f'"{key}" has no effect {when}', f"Remove it, or {way}")
-        for section, key, when, way in _ignored(settings)
+        Problem(
+            document.file,
+            document.line((section, key)),
+            f'"{key}" has no effect {when}',
+            f"Remove it, or {alternative}",
+        )
+        for section, key, when, alternative in _ignored(settings)
         if (section, key) in changed
     ]
     for index, entry in enumerate(settings.findings.accept):
@@ -35,12 +46,12 @@ def warnings(settings: Settings, document: Document) -> tuple[Problem, ...]:
             what = f'"{entry}" has an empty subject, so it accepts no node, disk or rule'
             remedy = f'Name one after the colon, or write "{code}" to accept all'
             found.append(Problem(document.file, document.line(("findings", "accept", index)), what, remedy))
-    found += pasted_values(document, ascii_only=("lost",), cleaned=("endpoints", "accept"))
+    found += pasted_value_warnings(document, ascii_only=("lost",), cleaned=("endpoints", "accept"))
     return tuple(sorted(found, key=lambda problem: problem.line))
 
 
 def _ignored(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
-    """Section and key of all that these settings ignore, with the cause and the way to make it count."""
+    """Yield section and key of all that these settings ignore, with the cause and how to enable it."""
     kind = settings.store.kind
     with_store = f"with the {kind} store"
     own = (*_ONLY_FOR[kind], *(_OF_SERVERS if kind is StoreKind.KUBERNETES else ()))
@@ -59,7 +70,7 @@ def _ignored(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
         yield "lvm", "whole_groups", "with schema 1, which leases all groups whole", "set schema = 2 in [store]"
     if not settings.lost.watchdog:
         yield "lost", "watchdog_timeout", "without a watchdog", "name its device with watchdog in [lost]"
-    if settings.lost.hypervisor_pauses is Pauses.YES:
+    if settings.lost.hypervisor_pauses is HypervisorPauses.YES:
         yield "lost", "watchdog", "on a machine that may be paused", "correct hypervisor_pauses if it never is"
     if settings.cluster.view is ViewKind.NONE:
         yield "cluster", "power_agents", "without a cluster manager", 'set view = "pacemaker"'

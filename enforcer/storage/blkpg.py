@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a caller of BLKPG wants to do with a partition, read from its memory.
+"""Reads the partition change that a caller of BLKPG requests from its memory.
 
 BLKPG tells the kernel where a partition lies, whatever the table on the disk says (include/uapi/linux/blkpg.h).
 Partitioning tools, partx and resizepart use it. The caller can change its memory after we looked, as with a
@@ -19,8 +19,8 @@ _PARTITION = struct.Struct("=qqi")  # struct blkpg_partition, without two names 
 _SECTOR = 512
 
 
-class Change(IntEnum):
-    """BLKPG_ADD_PARTITION, BLKPG_DEL_PARTITION, BLKPG_RESIZE_PARTITION."""
+class BlkpgOperation(IntEnum):
+    """The operations BLKPG_ADD_PARTITION, BLKPG_DEL_PARTITION and BLKPG_RESIZE_PARTITION."""
 
     ADD = 1
     DELETE = 2
@@ -29,16 +29,19 @@ class Change(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class PartitionChange:
-    """``start`` and ``size`` are what the partition shall have afterwards, in sectors of 512 bytes."""
+    """A requested change of one partition.
 
-    change: Change
+    ``start`` and ``size`` are what the partition shall have afterwards, in sectors of 512 bytes.
+    """
+
+    change: BlkpgOperation
     number: int
     start: int
     size: int
 
 
 def read_change(pid: int, address: int, *, proc: Path = Path("/proc")) -> PartitionChange:
-    """The change that a task asks for, whose argument is at ``address``.
+    """Read the change that a task requests, from its argument at ``address``.
 
     Raises OSError if its memory cannot be read, ValueError for a change that the kernel does not know.
     """
@@ -48,7 +51,7 @@ def read_change(pid: int, address: int, *, proc: Path = Path("/proc")) -> Partit
         start, size, number = _PARTITION.unpack(_read(fd, _PARTITION.size, data))
     finally:
         os.close(fd)
-    return PartitionChange(Change(op), number, start // _SECTOR, size // _SECTOR)
+    return PartitionChange(BlkpgOperation(op), number, start // _SECTOR, size // _SECTOR)
 
 
 def _read(fd: int, size: int, address: int) -> bytes:

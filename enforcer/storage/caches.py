@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Making a node forget what it read from a LUN while another node may have written it.
+"""Drops what a node has cached from a LUN that another node may have written.
 
-Before a device is handed to a caller under a token that is not the last one which this node held, the cached
-blocks of every device number of the stack go, upper ones first. A read-only
-descriptor is enough for all of it. The partition table is re-read only if it differs from what was seen last:
-re-reading takes every partition device away and makes new ones, under the feet of a caller who has just
-looked one up.
+Before a device is handed to a caller under a token that is not the last one which this node held, the cached blocks of
+every device number of the stack are dropped, upper ones first. A read-only descriptor is enough for all of it. The
+partition table is re-read only if it differs from what was seen last. Re-reading removes every partition device and
+makes new ones, which disturbs a caller that has just looked one up.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ from typing import NamedTuple
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.marks.marks import behind
-from enforcer.storage.paths import readable
+from enforcer.storage.marks.marks import cached_head_reader
+from enforcer.storage.paths import open_live
 
 #: include/uapi/linux/fs.h
 BLKRRPART = 0x125F
@@ -48,7 +47,7 @@ def reread_partitions(disks: DiskAccess, dev: DevNum) -> bool:
     False if it refused because a partition is in use (EBUSY), or because the device has no partitions
     (EINVAL): then nothing has changed. Raises OSError for anything else.
     """
-    with readable(disks, dev) as disk:
+    with open_live(disks, dev) as disk:
         try:
             disk.ioctl(BLKRRPART)
         except OSError as error:
@@ -58,23 +57,28 @@ def reread_partitions(disks: DiskAccess, dev: DevNum) -> bool:
     return True
 
 
-class TableSeen(NamedTuple):
-    """A partition table as it was on the disk at one moment."""
+class PartitionTableDigest(NamedTuple):
+    """The digests of a partition table as it was on the disk at one moment."""
 
     digest: str  # another one for another table
-    whole: str  # of all that tells where the partitions lie; "" if more of the disk than its beginning does
+    complete_digest: str  # of all that tells where the partitions lie; "" if more of the disk than its beginning does
 
 
-def partition_table(disks: DiskAccess, dev: DevNum, start: bytes = b"") -> TableSeen:
-    """Look at the table on the disk, past every cache. ``start``: its first bytes, if just read. Raises OSError."""
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+def read_table_digest(disks: DiskAccess, dev: DevNum, start: bytes = b"") -> PartitionTableDigest:
+    """Read the partition table past every cache, and return its digests.
+
+    ``start`` holds the first bytes of the disk, if they were just read. Raises OSError.
+    """
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         block: int = struct.unpack("=i", disk.ioctl(BLKSSZGET, bytes(4)))[0]
-        head = behind(start, disk.read)(0, max(2 * block, 4096))
-    return TableSeen(table_digest(head, block), hashlib.sha256(head).hexdigest() if _is_all(head, block) else "")
+        head = cached_head_reader(start, disk.read)(0, max(2 * block, 4096))
+    return PartitionTableDigest(
+        table_digest(head, block), hashlib.sha256(head).hexdigest() if _is_table_complete(head, block) else ""
+    )
 
 
-def _is_all(head: bytes, block: int) -> bool:
-    """True if nothing but the first blocks of a disk tells where its partitions lie.
+def _is_table_complete(head: bytes, block: int) -> bool:
+    """Return True if the first blocks of a disk alone determine where its partitions lie.
 
     That is so for a GPT, whose header has the checksum of the entries, and for an MBR with types that have no table of
     their own inside. A type that is not known here may be one of those.
@@ -85,10 +89,12 @@ def _is_all(head: bytes, block: int) -> bool:
 
 
 def table_digest(head: bytes, block: int) -> str:
-    """Digest of the table in the first two blocks of a disk; ``block`` is the logical block size in bytes.
+    """Compute the digest of the table in the first two blocks of a disk.
 
-    It covers the MBR's table and, through its checksum of the entries, a GPT. Logical partitions in an
-    extended DOS partition are not covered: their tables are scattered over the disk.
+    ``block`` is the logical block size in bytes.
+
+    It covers the MBR's table and, through its checksum of the entries, a GPT. Logical partitions in an extended DOS
+    partition are not covered: their tables are scattered over the disk.
     """
     digest = hashlib.sha256(head[440:512])  # disk signature and the four MBR entries
     header = head[block : block + 92]  # UEFI 5.3.2: 92 bytes, with the CRC of the entries at 88

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Every access to a disk goes through one object: it opens the disk by its number, and limits how long others wait.
+"""The single access to disks: it opens them by number, and limits how long callers wait.
 
 **By number, whatever /dev holds.** A path in /dev is what somebody put there. The number is what the kernel uses. So
 the node that the kernel itself named (``DEVNAME`` in ``uevent``, created by devtmpfs) is opened only if its number is
@@ -37,8 +37,8 @@ from enforcer.storage.nodes import devname, number_of
 from enforcer.storage.pools.zfs import ImportedPools
 from enforcer.storage.sysfs import Unreadable, link_of
 from enforcer.storage.usage.exports import ExportedDevices
-from enforcer.storage.usage.process_scans import Looks
-from enforcer.storage.usage.scan import Stats, Usage, scan
+from enforcer.storage.usage.process_scans import ProcessScanScheduler
+from enforcer.storage.usage.scan import FileStatter, Usage, scan
 
 T = TypeVar("T")
 
@@ -51,24 +51,24 @@ _SLOW_S = 0.25  # then questions that share a thread get one each
 
 
 @dataclass(frozen=True, eq=False)
-class Patience:
-    """How one kind of question is waited for. Each is a constant beside the code that asks."""
+class WaitPolicy:
+    """Timeout for one kind of disk I/O. Each is a constant beside the code that uses it."""
 
     within_s: float  #: for so many seconds, or for as long as the caller of a request can wait
-    at_once: int = 1  #: so many threads for one disk
+    max_threads: int = 1  #: so many threads for one disk
     step: str = ""  #: names the wait of a request, with ``{}`` for the disk; otherwise the step around it does
 
 
-class Question(NamedTuple):
-    """One of several that :meth:`DiskAccess.ask_in_turn` asks. The fields are what :meth:`DiskAccess.ask` takes."""
+class DiskQuery(NamedTuple):
+    """One query for :meth:`DiskAccess.ask_batch`, with the arguments of :meth:`DiskAccess.ask`."""
 
-    patience: Patience
+    wait_policy: WaitPolicy
     about: DevNum
     ask: Callable[[], Any]
 
 
 #: So long a caller with other work waits for ``DiskAccess.looks``. The look goes on after that.
-PROCESSES = Patience(30.0, at_once=4)
+PROCESS_SCAN_WAIT = WaitPolicy(30.0, max_threads=4)
 
 
 class OpenDisk:
@@ -78,10 +78,10 @@ class OpenDisk:
         self.fd = fd
 
     def read(self, offset: int, length: int) -> bytes:
-        """Bytes of the medium, past the page cache, which may be older than what another node wrote.
+        """Read from the medium, past the page cache, which may miss what another node wrote.
 
-        Fewer than ``length`` only at the end of the device. A driver that refuses O_DIRECT (EINVAL) is read through
-        the cache, after the clean pages of it were dropped. Raises OSError.
+        Fewer than ``length`` only at the end of the device. A driver that refuses O_DIRECT (EINVAL) is read through the
+        cache, after the clean pages of it were dropped. Raises OSError.
         """
         try:
             return self._read(offset, length)
@@ -93,20 +93,28 @@ class OpenDisk:
         return self._read(offset, length)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
-        """As ``fcntl.ioctl``: bytes give bytes, a mutable buffer is written to and gives the call's own result.
+        """Call an ioctl as ``fcntl.ioctl`` does.
+
+        Bytes give bytes. A mutable buffer is written to, and gives the call's own result.
 
         An interrupted call is never repeated, because only the caller knows whether its command may be.
         """
         return ioctl_once(self.fd, request, argument)
 
     def list_partitions(self, within_s: float) -> str:
-        """Have partx print ``NR START SECTORS`` of each; "" without a table. Raises OSError, TimeoutExpired."""
+        """Return partx's ``NR START SECTORS`` for each partition; "" without a table.
+
+        Raises OSError, TimeoutExpired.
+        """
         command = ["partx", "--raw", "--noheadings", "--output", "NR,START,SECTORS", f"/proc/self/fd/{self.fd}"]
         done = run(command, within_s, pass_fds=(self.fd,))
         return done.stdout.decode("ascii", "replace") if done.returncode == 0 else ""
 
     def _read(self, offset: int, length: int) -> bytes:
-        """Aligned reads into anonymous memory, which is aligned too. Shared memory would cost the kernel a file."""
+        """Read aligned blocks into private anonymous memory, which is aligned too.
+
+        Shared memory would cost the kernel a file.
+        """
         start = offset // _ALIGN * _ALIGN
         size = -(-(offset + length - start) // _ALIGN) * _ALIGN
         done = 0
@@ -125,31 +133,34 @@ class DiskAccess:
     """The disks of this node. Tests put another object in its place."""
 
     def __init__(self, scratch: Path | None = None, *, root: Path = Path("/")) -> None:
-        """``scratch``: where spare nodes are made, if at all. Only root may write there, and it must not be mounted
-        ``nodev``, as /run mostly is.
+        """Set up the access to the disks below ``root``, which holds /dev, /proc and /sys.
 
-        ``root``: where /dev, /proc and /sys are.
+        ``scratch`` is where spare nodes are made, if at all. Only root may write there, and it must not be mounted
+        ``nodev``, as /run mostly is.
         """
         self.root, self._scratch = root, scratch
         self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
         self.zfs = ImportedPools(root)
-        self.looks = Looks(self._uses_and_written)
+        self.process_scanner = ProcessScanScheduler(self._scan_uses_and_written)
         self.written: set[DevNum] = set()  # by nobody whom the counts know; looks find them until they are closed
-        self._stats = Stats()
+        self._stats = FileStatter()
         self._nodes: dict[DevNum, str] = {}
-        self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
+        self._in_flight: dict[tuple[WaitPolicy, Hashable], set[asyncio.Future[Any]]] = {}
 
     def exists(self, dev: DevNum) -> bool:
-        """True if the kernel has such a device now."""
+        """Return True if the kernel has such a device now."""
         return os.access(link_of(self.root, dev), os.F_OK)
 
-    def uses(self) -> dict[DevNum, Usage]:
-        """What is in use on this node, as ``usage.scan`` finds it. The event loop asks ``looks`` instead."""
-        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported, self._stats)
+    def scan_uses(self) -> dict[DevNum, Usage]:
+        """Scan this node for uses, with ``usage.scan``. The event loop uses ``process_scanner``."""
+        return scan(self.root, partial(gate_questions.exclusive_owner, self.root), self._exported, self._stats)
 
-    def _uses_and_written(self) -> dict[DevNum, Usage]:
-        """No list shows a mapping of a closed file, or a file that only io_uring has."""
-        found = self.uses()
+    def _scan_uses_and_written(self) -> dict[DevNum, Usage]:
+        """Scan for uses, and add the written devices that are still open.
+
+        No list shows a mapping of a closed file, or a file that only io_uring has.
+        """
+        found = self.scan_uses()
         for dev in tuple(self.written):
             if not self.is_open(dev):
                 self.written.discard(dev)
@@ -158,26 +169,32 @@ class DiskAccess:
         return found
 
     def is_live(self, dev: DevNum) -> bool:
-        """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""
+        """Return True if the guard treats the lease of this device as live now.
+
+        After the deadline, that is a waiver.
+        """
         return gate_questions.is_live(self.root, dev)
 
     def is_open(self, dev: DevNum) -> bool | None:
-        """Tell whether the kernel counts an opener of the device, also a reader. None if it does not answer."""
+        """Return True if the kernel counts an opener, also a reader; None if it does not answer."""
         return gate_questions.has_openers(self.root, dev)
 
-    def write_off(self, dev: DevNum) -> None:
+    def reset_inflight(self, dev: DevNum) -> None:
         """Have the kernel forget the opens of a device that it counts as under way."""
-        gate_questions.write_off(self.root, dev)
+        gate_questions.reset_inflight(self.root, dev)
 
     # -- in a thread -------------------------------------------------------------------------------------------------
 
-    def behind(self, tid: int, path: bytes) -> DevNum | None:
-        """Find the device that a path means to a task. Raises BlockingIOError if the lookup would have to wait."""
+    def resolve_path(self, tid: int, path: bytes) -> DevNum | None:
+        """Find the device that a path means to a task.
+
+        Raises BlockingIOError if the lookup would have to wait.
+        """
         return sources.resolve(tid, path, may_wait=False)
 
     @contextlib.contextmanager
     def opened(self, dev: DevNum, flags: int = os.O_RDONLY) -> Iterator[OpenDisk]:
-        """The disk with this number; O_CLOEXEC and O_NONBLOCK are added to ``flags``.
+        """Open the disk with this number. O_CLOEXEC and O_NONBLOCK are added to ``flags``.
 
         Raises OSError: what open(2) says, or ENOENT if there is no right node and none may be made.
         """
@@ -189,20 +206,23 @@ class DiskAccess:
 
     @contextlib.contextmanager
     def device_mapper(self) -> Iterator[OpenDisk]:
-        """Device-mapper's control node, whether /dev has it or not. Raises OSError."""
+        """Open device-mapper's control node, whether /dev has it or not. Raises OSError."""
         with self.control_node("mapper/control", _MAPPER) as mapper:
             yield mapper
 
     @contextlib.contextmanager
     def control_node(self, name: str, number: DevNum) -> Iterator[OpenDisk]:
-        """The character device with this number, which /dev should have under this name. Raises OSError."""
+        """Open the character device with this number, which /dev should have under this name.
+
+        Raises OSError.
+        """
         fd = -1
         with contextlib.suppress(OSError):
             fd = os.open(f"{self.root}/dev/{name}", os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         if fd < 0 or not _is_control_node(fd, number):
             if fd >= 0:
                 os.close(fd)
-            with self._node(f"char-{number.major}-{number.minor}", stat.S_IFCHR, os.makedev(*number)) as node:
+            with self._temporary_node(f"char-{number.major}-{number.minor}", stat.S_IFCHR, os.makedev(*number)) as node:
                 fd = os.open(node, os.O_RDWR | os.O_CLOEXEC)
         try:
             yield OpenDisk(fd)
@@ -211,21 +231,23 @@ class DiskAccess:
 
     # -- on the event loop -------------------------------------------------------------------------------------------
 
-    async def ask(self, patience: Patience, about: Hashable, question: Callable[[], T]) -> T:
-        """The answer of ``question``, called in a thread, or what it raises. ``about``: a device, as a rule.
+    async def ask(self, wait_policy: WaitPolicy, about: Hashable, question: Callable[[], T]) -> T:
+        """Call ``question`` in a thread, and return its result or raise its error.
+
+        ``about`` is usually a device.
 
         Raises TimeoutError if there is no answer in time. Each call asks anew, for an old answer may be too old; but it
         waits until one of the threads before it is back, if there are as many as may be.
         """
-        key = (patience, about)
-        async with asyncio.timeout(wait_s(patience.within_s)):
-            while len(before := self._asked.get(key, set())) >= patience.at_once:
-                await _named(*key, asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED))
+        key = (wait_policy, about)
+        async with asyncio.timeout(wait_s(wait_policy.within_s)):
+            while len(before := self._in_flight.get(key, set())) >= wait_policy.max_threads:
+                await _as_request_step(*key, asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED))
             task = self._in_thread(question, [key])
-            await _named(*key, asyncio.wait({task}))
+            await _as_request_step(*key, asyncio.wait({task}))
         return task.result()
 
-    async def ask_in_turn(self, questions: Sequence[Question], *, in_order: int | None = None) -> list[Any]:
+    async def ask_batch(self, questions: Sequence[DiskQuery], *, in_order: int | None = None) -> list[Any]:
         """Return for each question its answer, or the exception that it has raised.
 
         Handing over to a thread takes longer than most answers, so all share one while they are quick. Otherwise only
@@ -234,21 +256,24 @@ class DiskAccess:
         """
         answers = list[Any]()
         asks: list[Callable[[], Coroutine[Any, Any, Any]]] = [partial(self.ask, *each) for each in questions]
-        if asks and all(len(self._asked.get(each[:2], ())) < each.patience.at_once for each in questions):
+        if asks and all(len(self._in_flight.get(each[:2], ())) < each.wait_policy.max_threads for each in questions):
             answers, slow = await self._ask_while_quick(questions)
             if slow is not None:
                 asks[len(answers)] = slow
         while len(answers) < len(asks[:in_order]):
-            answers.append(await _or_error(asks[len(answers)]))
+            answers.append(await _result_or_error(asks[len(answers)]))
             if isinstance(answers[-1], TimeoutError):
                 return answers + [TimeoutError() for _ in asks[len(answers) :]]
         rest = asks[len(answers) :]
-        return answers + await all_answers(map(_or_error, rest)) if rest else answers
+        return answers + await all_answers(map(_result_or_error, rest)) if rest else answers
 
     async def _ask_while_quick(
-        self, questions: Sequence[Question]
+        self, questions: Sequence[DiskQuery]
     ) -> tuple[list[Any], Callable[[], Coroutine[Any, Any, Any]] | None]:
-        """Return the answers that one thread gets in a moment, and a way to wait for the one that it is still at."""
+        """Run the queries in one thread for a moment.
+
+        Returns the answers so far, and a function that waits for the query still running.
+        """
         unasked = deque(questions)
         answers = list[Any]()
 
@@ -259,7 +284,7 @@ class DiskAccess:
                 except Exception as error:
                     answers.append(error)
 
-        keys = [(each.patience, each.about) for each in questions]
+        keys = [(each.wait_policy, each.about) for each in questions]
         task = self._in_thread(ask_all, keys)
         try:
             await asyncio.wait({task}, timeout=_SLOW_S)
@@ -267,41 +292,41 @@ class DiskAccess:
             begun = len(questions) - len(list(_take(unasked, deque.pop)))
             quick = answers[:]
             for key in set(keys).difference(keys[len(quick) : begun]):  # a dead disk must not hold up the others
-                self._answered(key, task)
+                self._on_answered(key, task)
 
         async def slow() -> Any:
-            patience, about = keys[begun - 1]
-            await _named(patience, about, asyncio.wait({task}, timeout=wait_s(patience.within_s)))
+            wait_policy, about = keys[begun - 1]
+            await _as_request_step(wait_policy, about, asyncio.wait({task}, timeout=wait_s(wait_policy.within_s)))
             return answers[begun - 1] if len(answers) == begun else TimeoutError()
 
         return quick, slow if len(quick) < begun else None
 
-    def _in_thread(self, work: Callable[[], T], keys: Sequence[tuple[Patience, Hashable]]) -> asyncio.Future[T]:
+    def _in_thread(self, work: Callable[[], T], keys: Sequence[tuple[WaitPolicy, Hashable]]) -> asyncio.Future[T]:
         task = asyncio.get_running_loop().run_in_executor(None, work)
         for key in keys:
-            self._asked.setdefault(key, set()).add(task)
-            task.add_done_callback(partial(self._answered, key))
+            self._in_flight.setdefault(key, set()).add(task)
+            task.add_done_callback(partial(self._on_answered, key))
         return task
 
-    def _answered(self, key: tuple[Patience, Hashable], done: asyncio.Future[Any]) -> None:
-        self._asked.get(key, set()).discard(done)
-        if not self._asked.get(key):
-            self._asked.pop(key, None)
+    def _on_answered(self, key: tuple[WaitPolicy, Hashable], done: asyncio.Future[Any]) -> None:
+        self._in_flight.get(key, set()).discard(done)
+        if not self._in_flight.get(key):
+            self._in_flight.pop(key, None)
         if done.done() and not done.cancelled():
             done.exception()  # heard, though perhaps nobody waits for it any more
 
     # -- nodes -------------------------------------------------------------------------------------------------------
 
     def _open(self, dev: DevNum, flags: int) -> int:
-        for path in self._names(dev):
+        for path in self._node_paths(dev):
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                 if number_of(cached_stat(path)) == dev:
                     return _open_checked(path, flags, dev)
-        with self._node(f"blk-{dev.major}-{dev.minor}", stat.S_IFBLK, os.makedev(*dev)) as node:
+        with self._temporary_node(f"blk-{dev.major}-{dev.minor}", stat.S_IFBLK, os.makedev(*dev)) as node:
             return _open_checked(str(node), flags, dev)
 
-    def _names(self, dev: DevNum) -> Iterator[str]:
-        """The node that the kernel named before, and then the one that it names now."""
+    def _node_paths(self, dev: DevNum) -> Iterator[str]:
+        """Yield the node that the kernel named before, and then the one that it names now."""
         if dev in self._nodes:
             yield self._nodes[dev]
         with contextlib.suppress(Unreadable):
@@ -310,8 +335,11 @@ class DiskAccess:
                 yield path
 
     @contextlib.contextmanager
-    def _node(self, name: str, kind: int, number: int) -> Iterator[Path]:
-        """A spare node, for as long as it takes to open it. LVM and others leave names with a dot out."""
+    def _temporary_node(self, name: str, kind: int, number: int) -> Iterator[Path]:
+        """Create a spare node for as long as it takes to open it.
+
+        LVM and others ignore names with a leading dot.
+        """
         if self._scratch is None:
             raise FileNotFoundError(errno.ENOENT, "no device node", name)
         node = self._scratch / f".enforcer-{name}-{os.urandom(8).hex()}"
@@ -322,18 +350,18 @@ class DiskAccess:
             node.unlink()
 
 
-def _named(patience: Patience, about: Hashable, wait: Awaitable[T]) -> Awaitable[T]:
-    return during((patience.step, about), wait) if patience.step else wait
+def _as_request_step(wait_policy: WaitPolicy, about: Hashable, wait: Awaitable[T]) -> Awaitable[T]:
+    return during((wait_policy.step, about), wait) if wait_policy.step else wait
 
 
-async def _or_error(ask: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+async def _result_or_error(ask: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
     try:
         return await ask()
     except Exception as error:
         return error
 
 
-def _take(questions: deque[Question], end: Callable[[deque[Question]], Question]) -> Iterator[Question]:
+def _take(questions: deque[DiskQuery], end: Callable[[deque[DiskQuery]], DiskQuery]) -> Iterator[DiskQuery]:
     """Take the questions from one end, while another thread may take them from the other."""
     with contextlib.suppress(IndexError):
         while True:

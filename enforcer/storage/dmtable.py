@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The device-mapper table that a caller is about to load, read from its memory.
+"""Reads the device-mapper table that a caller is about to load, and queries existing maps.
 
-DM_TABLE_LOAD is the one moment at which a dm device takes its lower devices; nobody opens them in user space
-before that. The table is a ``struct dm_ioctl`` and a chain of ``struct dm_target_spec``
-(include/uapi/linux/dm-ioctl.h), walked here as populate_table() in drivers/md/dm-ioctl.c walks it. The caller
-can change its memory after we looked: what is found here says which leases to take, and the guard judges each
-device number that the kernel then opens.
+DM_TABLE_LOAD is the one moment at which a dm device takes its lower devices; nobody opens them in user space before
+that. The table is a ``struct dm_ioctl`` and a chain of ``struct dm_target_spec`` (include/uapi/linux/dm-ioctl.h),
+walked here as populate_table() in drivers/md/dm-ioctl.c walks it. The caller can change its memory after we looked:
+what is found here says which leases to take, and the guard judges each device number that the kernel then opens.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ class HiddenTable(DmTableError):
 
 @dataclass(frozen=True, slots=True)
 class DmTarget:
-    """One stretch of the mapped device. ``start`` and ``length`` are 512-byte sectors."""
+    """One range of the mapped device. ``start`` and ``length`` are 512-byte sectors."""
 
     start: int
     length: int
@@ -66,7 +65,7 @@ class DmTarget:
 
 @dataclass(frozen=True, slots=True)
 class DmTable:
-    """A table and the device it is for: the kernel finds that by name, uuid or number, whichever is given."""
+    """A table and its device, which the kernel finds by name, uuid or number, whichever is given."""
 
     name: str  # escaped
     uuid: str  # escaped
@@ -76,7 +75,7 @@ class DmTable:
 
 @dataclass(frozen=True, slots=True)
 class DmState:
-    """What DM_DEV_STATUS tells of a map."""
+    """The state of a map, from DM_DEV_STATUS."""
 
     opens: int  # by whomever
     suspended: bool
@@ -85,7 +84,7 @@ class DmState:
 
 @dataclass(frozen=True, slots=True)
 class LowerDevice:
-    """A device that a target would open: by number, or by a path that means what it means to the caller."""
+    """A device that a target would open, by number or by a path in the caller's namespace."""
 
     dev: DevNum | None
     path: bytes
@@ -112,7 +111,7 @@ def read_table(pid: int, address: int, *, proc: Path = Path("/proc")) -> DmTable
         raise kind(f"the memory of task {pid} cannot be read: {error}") from error
 
 
-class Loader:
+class TableLoader:
     """A thread that has asked to load the table at an address."""
 
     def __init__(self, tid: int, address: int, *, proc: Path = Path("/proc")) -> None:
@@ -120,8 +119,11 @@ class Loader:
         self._address = address
         self._done = False
 
-    def loading(self) -> bool:
-        """True until the thread is seen to have left that call (proc_pid_syscall(5)). A running one does not tell."""
+    def is_loading(self) -> bool:
+        """Return True until the thread is seen to have left that call (proc_pid_syscall(5)).
+
+        A running thread does not show its call.
+        """
         if not self._done:
             try:
                 words = self._file.read_text().split()
@@ -167,10 +169,10 @@ def parse(data: bytes) -> DmTable:
             raise DmTableError(f"the parameters of target {len(targets)} do not end")
         params = data[at + _SPEC.size : end]
         targets.append(DmTarget(start, length, escape(type_.partition(b"\0")[0]), params))
-    return _table(name, uuid, dev, tuple(targets))
+    return _make_table(name, uuid, dev, tuple(targets))
 
 
-def _table(name: bytes, uuid: bytes, dev: int, targets: tuple[DmTarget, ...]) -> DmTable:
+def _make_table(name: bytes, uuid: bytes, dev: int, targets: tuple[DmTarget, ...]) -> DmTable:
     return DmTable(
         escape(name.partition(b"\0")[0]),
         escape(uuid.partition(b"\0")[0]),
@@ -181,58 +183,69 @@ def _table(name: bytes, uuid: bytes, dev: int, targets: tuple[DmTarget, ...]) ->
 
 
 def uuid_of(disks: DiskAccess, table: DmTable) -> str:
-    """The uuid (escaped) of the map that a table is for, "" if it has none.
+    """Return the escaped uuid of the map that a table is for; "" if it has none.
 
     The ioctl is asked and not sysfs: a map is not there before its first table (dm_setup_md_queue in drivers/md/dm.c),
     and a load names it by number or by name as often as by uuid. Raises OSError if there is no such map.
     """
-    return table.uuid or named(disks, table).uuid
+    return table.uuid or with_map_identity(disks, table).uuid
 
 
-def named(disks: DiskAccess, table: DmTable) -> DmTable:
-    """The table with name, uuid and number of its map. Raises OSError if there is no such map."""
-    number = 0 if table.dev is None else _number(table.dev)
+def with_map_identity(disks: DiskAccess, table: DmTable) -> DmTable:
+    """Return the table with the name, uuid and number of its map.
+
+    Raises OSError if there is no such map.
+    """
+    number = 0 if table.dev is None else _encode_dev(table.dev)
     name, uuid = (b"", b"") if number else (unquote_to_bytes(table.name), unquote_to_bytes(table.uuid))
     request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, name, uuid))
     request += bytes(_DM_IOCTL_BYTES - len(request))
     with disks.device_mapper() as mapper:
         mapper.ioctl(DM_DEV_STATUS, request)
     number, name, uuid = _HEADER.unpack_from(request)[10:]
-    return _table(name, uuid, number, table.targets)
+    return _make_table(name, uuid, number, table.targets)
 
 
-def _number(dev: DevNum) -> int:
+def _encode_dev(dev: DevNum) -> int:
     return dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
 
 
-def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
-    """(offset on the device below, length) of a map of one linear target, in sectors of 512 bytes; None for any other.
+def linear_range_of(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
+    """Return the offset on the lower device and the length of a map with one linear target.
+
+    Both are in sectors of 512 bytes. Returns None for any other map.
 
     Raises OSError if there is no such map.
     """
-    return place(targets_of(disks, dev))
+    return linear_range(targets_of(disks, dev))
 
 
 def targets_of(disks: DiskAccess, dev: DevNum, *, loaded: bool = False) -> tuple[DmTarget, ...]:
-    """The live table of a map, or the ``loaded`` one that is not live yet. Raises OSError without such a map."""
+    """Return the live table of a map, or the ``loaded`` one that is not live yet.
+
+    Raises OSError without such a map.
+    """
     with disks.device_mapper() as mapper:
-        return _targets(mapper, dev, _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0))
+        return _read_targets(mapper, dev, _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0))
 
 
 def all_targets(disks: DiskAccess, dev: DevNum) -> tuple[DmTarget, ...]:
-    """The loaded table of a map, and then its live one. Raises OSError without such a map."""
+    """Return the loaded table of a map, and then its live one. Raises OSError without such a map."""
     with disks.device_mapper() as mapper:
-        return _targets(mapper, dev, _STATUS_TABLE | _QUERY_INACTIVE) + _targets(mapper, dev, _STATUS_TABLE)
+        return _read_targets(mapper, dev, _STATUS_TABLE | _QUERY_INACTIVE) + _read_targets(mapper, dev, _STATUS_TABLE)
 
 
 def status_of(disks: DiskAccess, dev: DevNum) -> tuple[DmTarget, ...]:
-    """The live targets of a map, each with its status as parameters. Raises OSError without such a map."""
+    """Return the live targets of a map, each with its status as parameters.
+
+    Raises OSError without such a map.
+    """
     with disks.device_mapper() as mapper:
-        return _targets(mapper, dev, 0)
+        return _read_targets(mapper, dev, 0)
 
 
-def _targets(mapper: OpenDisk, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
-    number, size = _number(dev), 4096
+def _read_targets(mapper: OpenDisk, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
+    number, size = _encode_dev(dev), 4096
     while True:
         header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, flags, 0, 0, number, b"", b"")
         answer = bytearray(header.ljust(size, b"\0"))
@@ -251,13 +264,13 @@ def _targets(mapper: OpenDisk, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
 
 
 def open_count(disks: DiskAccess, dev: DevNum) -> int:
-    """How many times a map is open, by whomever. Raises OSError if there is no such map."""
+    """Return how often a map is open, by anybody. Raises OSError if there is no such map."""
     return state_of(disks, dev).opens
 
 
 def state_of(disks: DiskAccess, dev: DevNum) -> DmState:
     """Ask for the state of a map. Raises OSError if there is no such map."""
-    number = _number(dev)
+    number = _encode_dev(dev)
     request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, b"", b""))
     request += bytes(_DM_IOCTL_BYTES - len(request))
     with disks.device_mapper() as mapper:
@@ -277,18 +290,18 @@ def replace_table(disks: DiskAccess, table: DmTable, *, read_only: bool) -> None
         params = target.params + bytes(8 - len(target.params) % 8)
         specs += _SPEC.pack(target.start, target.length, 0, _SPEC.size + len(params), target.type.encode()) + params
     with disks.device_mapper() as mapper:
-        mapper.ioctl(DM_TABLE_LOAD, _request(table.uuid, _READ_ONLY * read_only, len(table.targets), specs))
-        mapper.ioctl(DM_DEV_SUSPEND, _request(table.uuid, _SKIP_LOCKFS, 0, b""))
+        mapper.ioctl(DM_TABLE_LOAD, _build_request(table.uuid, _READ_ONLY * read_only, len(table.targets), specs))
+        mapper.ioctl(DM_DEV_SUSPEND, _build_request(table.uuid, _SKIP_LOCKFS, 0, b""))
 
 
-def _request(uuid: str, flags: int, count: int, data: bytes) -> bytearray:
+def _build_request(uuid: str, flags: int, count: int, data: bytes) -> bytearray:
     size = _DM_IOCTL_BYTES + len(data)
     header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, count, 0, flags, 0, 0, 0, b"", unquote_to_bytes(uuid))
     return bytearray(header.ljust(_DM_IOCTL_BYTES, b"\0") + data)
 
 
-def place(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:
-    """What :func:`linear` says of a map that has, or would have, these targets."""
+def linear_range(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:
+    """Return what :func:`linear_range_of` would return for a map with these targets."""
     if len(targets) != 1 or targets[0].type != "linear":
         return None
     words = split_args(targets[0].params)
@@ -298,7 +311,10 @@ def place(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:
 
 
 def split_args(params: bytes) -> list[bytes]:
-    """Words of a parameter string as dm_split_args() in drivers/md/dm-table.c has them: backslash quotes."""
+    """Split a parameter string as dm_split_args() in drivers/md/dm-table.c does.
+
+    A backslash quotes.
+    """
     if b"\\" not in params and params.isascii():
         return params.split()
     words: list[bytes] = []
@@ -326,7 +342,7 @@ def split_args(params: bytes) -> list[bytes]:
 
 #: Places of devices among the words, Documentation/admin-guide/device-mapper/. A step means "and every nth
 #: after".
-_PLACES: dict[str, slice] = {
+_DEVICE_ARGUMENTS: dict[str, slice] = {
     "linear": slice(0, 1),
     "striped": slice(2, None, 2),
     "crypt": slice(3, 4),
@@ -354,32 +370,31 @@ _NO_DEVICES = frozenset({"error", "zero"})
 
 
 def lower_devices(table: DmTable) -> tuple[LowerDevice, ...]:
-    """Every device that the targets would open, each once.
+    """Return every device that the targets would open, each once.
 
-    Of each known target the words at its device places count, whatever they look like; of every target, known
-    or not, each word that looks like ``8:16`` or a path counts as well (mirror logs, raid members, multipath
-    paths, metadata devices). Too many is the safe side: the kernel opens what it opens, and an unforeseen
-    open is refused.
+    Of each known target the words at its device places count, whatever they look like; of every target, known or not,
+    each word that looks like ``8:16`` or a path counts as well (mirror logs, raid members, multipath paths, metadata
+    devices). Too many is the safe side: the kernel opens what it opens, and an unforeseen open is refused.
     """
     found: dict[LowerDevice, None] = {}
     for target in table.targets:
         if target.type in _NO_DEVICES:
             continue
         words = split_args(target.params)
-        places = words[_PLACES[target.type]] if target.type in _PLACES else []
-        looking = [word.removeprefix(b"meta_device:") for word in words]
+        places = words[_DEVICE_ARGUMENTS[target.type]] if target.type in _DEVICE_ARGUMENTS else []
+        candidates = [word.removeprefix(b"meta_device:") for word in words]
         for word in [
             *places,
-            *(word for word in looking if _NUMBER.fullmatch(word) or word.startswith(b"/")),
+            *(word for word in candidates if _NUMBER.fullmatch(word) or word.startswith(b"/")),
         ]:
             if word not in (b"", b"-"):
-                found[_device(word, target.type == "multipath")] = None
+                found[_parse_device(word, target.type == "multipath")] = None
     return tuple(found)
 
 
 @lru_cache(maxsize=64)
-def _device(word: bytes, carrier: bool) -> LowerDevice:
-    """dm_get_device() takes ``major:minor`` or a path (drivers/md/dm-table.c)."""
+def _parse_device(word: bytes, carrier: bool) -> LowerDevice:
+    """Parse ``major:minor`` or a path, as dm_get_device() does (drivers/md/dm-table.c)."""
     match = _NUMBER.fullmatch(word)
     if match and int(match[1]) < 1 << 12 and int(match[2]) < 1 << 20:
         return LowerDevice(DevNum(int(match[1]), int(match[2])), b"", carrier)

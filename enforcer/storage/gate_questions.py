@@ -23,10 +23,10 @@ _IS_CLAIMED = 0xEC01
 _IS_LIVE = 0xEC02
 _IS_OPEN = 0xEC03
 _WRITE_OFF = 0xEC04
-_EXPECTED = (errno.EBUSY, errno.EEXIST, errno.ENOENT, errno.ENODEV, errno.ENOTTY)  # the last: no gate answers
+_EXPECTED_ERRNOS = (errno.EBUSY, errno.EEXIST, errno.ENOENT, errno.ENODEV, errno.ENOTTY)  # the last: no gate answers
 
 
-class Claimant(Enum):
+class ExclusiveOwner(Enum):
     """The owner of the exclusive claim on a device. A disk counts as claimed while one of its partitions is."""
 
     NOBODY = auto()
@@ -34,35 +34,35 @@ class Claimant(Enum):
     OTHER = auto()
 
 
-def claimant(root: Path, dev: DevNum) -> Claimant:
+def exclusive_owner(root: Path, dev: DevNum) -> ExclusiveOwner:
     """Find out who has claimed a device. Without an answer it is nobody. Never raises."""
-    answers = {errno.EBUSY: Claimant.OTHER, errno.EEXIST: Claimant.MAPPER}
-    return answers.get(_ask(root, dev, _IS_CLAIMED), Claimant.NOBODY)
+    answers = {errno.EBUSY: ExclusiveOwner.OTHER, errno.EEXIST: ExclusiveOwner.MAPPER}
+    return answers.get(_ask(root, dev, _IS_CLAIMED), ExclusiveOwner.NOBODY)
 
 
 def is_live(root: Path, dev: DevNum) -> bool:
-    """Tell whether the guard takes the lease of a device for live now. Never raises."""
+    """Return True if the guard treats the lease of a device as live now. Never raises."""
     return _ask(root, dev, _IS_LIVE) == errno.EBUSY
 
 
 def is_open(root: Path, dev: DevNum) -> bool:
-    """Tell whether anything has a device open, in the kernel too. Never raises."""
+    """Return True if anything has a device open, in the kernel too. Never raises."""
     return _ask(root, dev, _IS_OPEN) == errno.EBUSY
 
 
 def has_openers(root: Path, dev: DevNum) -> bool | None:
-    """As :func:`is_open`, but None without an answer, or if the device is gone. Never raises."""
+    """Return the result of :func:`is_open`, or None without an answer or a device. Never raises."""
     answer = {errno.EBUSY: True, errno.ENOENT: False}.get(_ask(root, dev, _IS_OPEN))
     return answer if answer or os.access(link_of(root, dev), os.F_OK) else None
 
 
-def write_off(root: Path, dev: DevNum) -> None:
+def reset_inflight(root: Path, dev: DevNum) -> None:
     """Have the kernel forget the opens of a device that it counts as under way. Never raises."""
     _ask(root, dev, _WRITE_OFF, f"{root}/sys/dev/block")
 
 
 def _ask(root: Path, dev: DevNum, question: int, place: str = "") -> int:
-    """The errno of the ioctl. A device that is gone gives ENOENT, which also stands for no."""
+    """Send the ioctl and return its errno. A device that is gone gives ENOENT, which means no."""
     try:
         directory = os.open(place or link_of(root, dev), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -70,7 +70,7 @@ def _ask(root: Path, dev: DevNum, question: int, place: str = "") -> int:
         finally:
             os.close(directory)
     except OSError as error:
-        if error.errno not in _EXPECTED:
+        if error.errno not in _EXPECTED_ERRNOS:
             log.error("the kernel cannot be asked about %s, so an older use of it may have no lease: %s", dev, error)
         return error.errno or 0
     return 0

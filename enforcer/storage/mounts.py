@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""/proc/<pid>/mountinfo, and from a mount to the block devices that hold it.
+"""Reads /proc/<pid>/mountinfo, and finds the block devices that hold a mount.
 
 The device number in mountinfo is that of the superblock. It is anonymous (major 0) for btrfs and everything without one
 block device, so for those the members come from /sys/fs/btrfs and from the options.
@@ -45,7 +45,7 @@ class Mount:
         return from_bytes(self.target)
 
 
-def of_entry(entry: mountinfo.Entry) -> Mount:
+def from_entry(entry: mountinfo.MountinfoEntry) -> Mount:
     """Convert an entry of mountinfo to the model's terms."""
     dev = DevNum(entry.major, entry.minor)
     return Mount(
@@ -55,19 +55,19 @@ def of_entry(entry: mountinfo.Entry) -> Mount:
 
 def parse(data: bytes) -> tuple[Mount, ...]:
     """Parse mountinfo: the mounts in order, later ones on top. Malformed lines are skipped."""
-    return tuple(map(of_entry, mountinfo.parse(data)))
+    return tuple(map(from_entry, mountinfo.parse(data)))
 
 
 def read(path: Path) -> tuple[Mount, ...]:
-    """Read a mountinfo file; empty if the process is gone or not ours to look at."""
+    """Read a mountinfo file; empty if the process is gone or we may not read it."""
     try:
         return parse(path.read_bytes())
     except OSError:
         return ()
 
 
-def covering(mounts: tuple[Mount, ...], path: bytes, dev: DevNum | None = None) -> Mount | None:
-    """The mount that a path lies on: the longest mount point, the last of equals.
+def mount_containing(mounts: tuple[Mount, ...], path: bytes, dev: DevNum | None = None) -> Mount | None:
+    """Return the mount that a path lies on: the longest mount point, and the last of equals.
 
     ``dev`` (st_dev of the path) rules out mounts that are hidden below another one, where it is known.
     """
@@ -80,7 +80,10 @@ def covering(mounts: tuple[Mount, ...], path: bytes, dev: DevNum | None = None) 
 
 
 def split_options(options: bytes) -> tuple[tuple[bytes, bytes], ...]:
-    """``key=value`` pairs, unescaped. The kernel escapes a comma in a value as octal or with a backslash."""
+    """Split options into unescaped ``key=value`` pairs.
+
+    The kernel escapes a comma in a value as octal or with a backslash.
+    """
     pairs = []
     for option in re.split(rb"(?<!\\),", options):
         key, _, value = option.partition(b"=")
@@ -89,25 +92,27 @@ def split_options(options: bytes) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def block_devices(root: Path, mount: Mount) -> tuple[DevNum, ...]:
-    """The block devices that hold the filesystem; empty if it has none (tmpfs, nfs, overlay).
+    """Return the block devices that hold the filesystem; none for tmpfs, nfs or overlay.
 
-    Raises Unreadable if sysfs does not tell. Journals that are named only in the superblock on disk are not
-    seen.
+    Raises Unreadable if sysfs does not tell. Journals that are named only in the superblock on disk are not seen.
     """
     found = [mount.dev] if mount.dev.major else []
     if not mount.dev.major and mount.fstype in _MEMBER_TYPES:
         for part in mount.source.split(b":"):
-            found += node(root, part)
+            found += device_at(root, part)
         found += btrfs_siblings(root, found)
     if found:
         for key, value in split_options(mount.options):
             if key in _DEVICE_OPTIONS:
-                found += node(root, value)
+                found += device_at(root, value)
     return tuple(dict.fromkeys(found))
 
 
 def btrfs_siblings(root: Path, members: list[DevNum]) -> list[DevNum]:
-    """All members of the btrfs filesystems which these belong to (/sys/fs/btrfs/<uuid>/devices)."""
+    """Return all members of the btrfs filesystems that these devices belong to.
+
+    They are listed in /sys/fs/btrfs/<uuid>/devices.
+    """
     found: list[DevNum] = []
     for uuid in children(root / "sys/fs/btrfs"):
         devices = root / "sys/fs/btrfs" / uuid / "devices"
@@ -118,8 +123,8 @@ def btrfs_siblings(root: Path, members: list[DevNum]) -> list[DevNum]:
     return found
 
 
-def node(root: Path, path: bytes) -> list[DevNum]:
-    """The device behind a path, as a list of one or none."""
+def device_at(root: Path, path: bytes) -> list[DevNum]:
+    """Return the device behind a path, as a list of one or none."""
     if not path.startswith(b"/"):
         return []
     try:
@@ -130,7 +135,10 @@ def node(root: Path, path: bytes) -> list[DevNum]:
 
 
 def swaps(root: Path) -> tuple[bytes, ...]:
-    """Paths of active swap areas (/proc/swaps, mm/swapfile.c); none without that file. Raises Unreadable."""
+    """Return the paths of active swap areas (/proc/swaps, mm/swapfile.c).
+
+    There are none without that file. Raises Unreadable.
+    """
     try:
         return mountinfo.swaps(root / "proc/swaps")
     except FileNotFoundError:

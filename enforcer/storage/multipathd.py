@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Commands to multipathd by its socket (libmpathcmd/mpath_cmd.c). Its own client would cost a process each."""
+"""Sends commands to multipathd by its socket (libmpathcmd/mpath_cmd.c).
+
+Its own client would cost a process for each.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ import socket
 import struct
 
 SOCKET = "\0/org/kernel/linux/storage/multipathd"
-MOST_BYTES = 1 << 16
+MAX_ANSWER_BYTES = 1 << 16
 _LENGTH, _CREDENTIALS = struct.Struct("N"), struct.Struct("3i")
 
 
@@ -20,7 +23,10 @@ class MultipathdSocket:
         self._address = address
 
     async def ask(self, command: str, within_s: float) -> str:
-        """Its answer. Raises ConnectionRefusedError if it does not run, TimeoutError, and other OSErrors."""
+        """Send a command and return the answer.
+
+        Raises ConnectionRefusedError if multipathd does not run, TimeoutError, and other OSErrors.
+        """
         async with asyncio.timeout(within_s):
             reader, writer = await asyncio.open_unix_connection(self._address)
             try:
@@ -32,7 +38,7 @@ class MultipathdSocket:
                 text = command.encode() + b"\0"
                 writer.write(_LENGTH.pack(len(text)) + text)
                 (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
-                answer = await reader.readexactly(min(length, MOST_BYTES))
+                answer = await reader.readexactly(min(length, MAX_ANSWER_BYTES))
             except asyncio.IncompleteReadError:
                 raise ConnectionResetError(errno.ECONNRESET, "multipathd has ended the connection") from None
             finally:

@@ -12,24 +12,27 @@ from enforcer.storage.sysfs import link_of, read_uevent
 
 
 def number_of(info: os.stat_result) -> DevNum | None:
-    """The device that a block node stands for, or None if the file is no block node."""
+    """Return the device that a block node stands for, or None if the file is no block node."""
     if not stat.S_ISBLK(info.st_mode):
         return None
     return DevNum(os.major(info.st_rdev), os.minor(info.st_rdev))
 
 
 def filesystem_of(info: os.stat_result) -> DevNum:
-    """``st_dev``: the device of the filesystem that a file lies on; major 0 if it has none of its own."""
+    """Return the device of a file's filesystem (``st_dev``); major 0 if it has none of its own."""
     return DevNum(os.major(info.st_dev), os.minor(info.st_dev))
 
 
 def below_root(root: Path, path: bytes) -> Path:
-    """An absolute path of any bytes, looked up below ``root``."""
+    """Resolve an absolute path of any bytes below ``root``."""
     return root / os.fsdecode(path).lstrip("/")
 
 
 def devname(root: Path, dev: DevNum) -> str | None:
-    """Path of the devtmpfs node below ``root``, or None if the device has none. Raises Unreadable."""
+    """Return the path of the devtmpfs node below ``root``, or None if the device has none.
+
+    Raises Unreadable.
+    """
     name = read_uevent(link_of(root, dev)).get("DEVNAME")
     if not name or ".." in name.split("/"):
         return None

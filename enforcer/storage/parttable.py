@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Does a partition lie where the table on the disk says?
+"""Checks that a partition lies where the table on the disk has it.
 
 The kernel's partitions are what somebody told it: from the table when the disk appeared, or by hand (BLKPG: partx,
 addpart). A partition of any number can be laid over another one, and a lease on its name would then say nothing of the
@@ -15,19 +15,19 @@ from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage import dmtable, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import names
-from enforcer.storage.paths import readable
+from enforcer.storage.paths import open_live
 
 TIME_OUT_S = 30.0  # the longest deadline: it only ends a partx for which nobody waits any more
 #: What block/partitions/msdos.c lets an extended partition be, in sectors of 512 bytes: room for a boot loader.
 EXTENDED_SECTORS = 2
 
 
-def on_disk(disks: DiskAccess, dev: DevNum) -> dict[int, tuple[int, int]]:
-    """Partitions in the table of a whole disk: number -> (start, size) in sectors of 512 bytes.
+def read_disk_table(disks: DiskAccess, dev: DevNum) -> dict[int, tuple[int, int]]:
+    """Read a whole disk's partition table: start and size by number, in sectors of 512 bytes.
 
     Empty if there is no table. Raises OSError, TimeoutExpired.
     """
-    with readable(disks, dev) as disk:
+    with open_live(disks, dev) as disk:
         return parse(disk.list_partitions(TIME_OUT_S))
 
 
@@ -41,8 +41,8 @@ def parse(listing: str) -> dict[int, tuple[int, int]]:
     return found
 
 
-def in_kernel(disks: DiskAccess, dev: DevNum) -> tuple[int, int, int] | None:
-    """(number, start, size) of a partition, or of a piece that kpartx made, as the kernel has it, in sectors.
+def read_kernel_partition(disks: DiskAccess, dev: DevNum) -> tuple[int, int, int] | None:
+    """Return the kernel's number, start and size of a partition or a kpartx map, in sectors.
 
     None for what is neither. A piece that lies in several places lies nowhere that a table could say. Raises
     Unreadable, OSError.
@@ -52,24 +52,25 @@ def in_kernel(disks: DiskAccess, dev: DevNum) -> tuple[int, int, int] | None:
         return None
     piece = names.kpartx_part(sysfs.read_text(directory / "dm/uuid") or "")
     if piece is not None:
-        return piece[0], *(dmtable.linear(disks, dev) or (-1, -1))
+        return piece[0], *(dmtable.linear_range_of(disks, dev) or (-1, -1))
     number = sysfs.read_int(directory / "partition")
     if number is None:
         return None
     return number, sysfs.read_int(directory / "start") or 0, sysfs.read_int(directory / "size") or 0
 
 
-def agrees(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) -> bool:
-    """True if the partition is where the table has it."""
+def matches_table(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) -> bool:
+    """Return True if the partition is where the table has it."""
     number, start, size = kernel
     listed = disk.get(number)
     return listed is not None and listed[0] == start and (listed[1] == size or size <= EXTENDED_SECTORS)
 
 
 def has_grown(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) -> bool:
-    """Tell whether the table only gives the partition more room at its end. Its lease then covers all that it reaches.
+    """Return True if the table only extends the partition at its end.
 
-    With another start, the data has moved. And an extended partition has room for others, which have their own leases.
+    Its lease then covers all that it reaches. With another start, the data has moved. And an extended partition
+    contains others, which have their own leases.
     """
     number, start, size = kernel
     listed = disk.get(number)
@@ -80,7 +81,7 @@ def has_grown(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) ->
 
 
 def update_command(disk: Device, piece: str = "") -> str:
-    """Spell the command that gives the kernel the table of a disk.
+    """Return the command that gives the kernel the table of a disk.
 
     The partitions of a map are maps that kpartx has made, and ``piece`` is the name of one. kpartx would rename them,
     unless it is told what stands before their numbers.

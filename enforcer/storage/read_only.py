@@ -17,19 +17,19 @@ from enforcer.storage.disk_access import DiskAccess
 
 #: ext4_load_journal, ext4_orphan_cleanup and ext4_handle_error ask bdev_read_only(). XFS asks xfs_readonly_buftarg(),
 #: and btrfs counts such a member as not writeable. The last three types cannot write at all.
-OBEYING = frozenset({"ext2", "ext3", "ext4", "xfs", "btrfs", "iso9660", "squashfs", "cramfs"})
+OBEYING_FSTYPES = frozenset({"ext2", "ext3", "ext4", "xfs", "btrfs", "iso9660", "squashfs", "cramfs"})
 BLKROSET = 0x125D  # include/uapi/linux/fs.h
 
 
 def is_read_only(root: Path, dev: DevNum) -> bool:
-    """True if the device or its whole disk is read-only. False if that cannot be read."""
+    """Return True if the device or its whole disk is read-only; False if that cannot be read."""
     with suppress(OSError):
         return content(f"{root}/sys/dev/block/{dev}/ro").strip() == b"1"
     return False
 
 
 def whole_disk(root: Path, dev: DevNum) -> DevNum | None:
-    """The disk of a partition, None for any other device. Raises OSError."""
+    """Return the disk of a partition, or None for any other device. Raises OSError."""
     place = (root / "sys/dev/block" / str(dev)).resolve()
     if not (place / "partition").exists():
         return None
@@ -43,7 +43,10 @@ def set_read_only(disks: DiskAccess, dev: DevNum, *, read_only: bool = True) -> 
 
 
 def skips_journal(root: Path, name: str) -> bool:
-    """True for an ext4 that is mounted with ``noload``. XFS and btrfs never make such a mount writable."""
+    """Return True for an ext4 that is mounted with ``noload``.
+
+    XFS and btrfs never make such a mount writable.
+    """
     try:
         return not {"norecovery", "noload"}.isdisjoint((root / "proc/fs/ext4" / name / "options").read_text().split())
     except FileNotFoundError:

@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a source string means to the task that gave it.
+"""Resolves a source path as the task that gave it would.
 
 ``/dev/sdb`` in a container is not our ``/dev/sdb``. The string is resolved in the caller's own root and mount
-namespace, through ``/proc/<tid>/root``, and with openat2(2) and RESOLVE_IN_ROOT, so that an absolute symbolic
-link or a ``..`` ends in the caller's root and not in ours (Linux 5.6). O_PATH opens nothing: no device is
-touched, no automount at the end of the path is triggered. Automounts and dead servers *on the way* could make
-us wait, so the lookup is first tried with RESOLVE_CACHED (Linux 5.12), which never does. Whoever asks decides whether
-to wait after that, and for how long.
+namespace, through ``/proc/<tid>/root``, and with openat2(2) and RESOLVE_IN_ROOT, so that an absolute symbolic link or a
+``..`` ends in the caller's root and not in ours (Linux 5.6). O_PATH opens nothing: no device is touched, no automount
+at the end of the path is triggered. Automounts and dead servers *on the way* could make us wait, so the lookup is first
+tried with RESOLVE_CACHED (Linux 5.12), which never does. Whoever asks decides whether to wait after that, and for how
+long.
 
-The answer is a hint for rules and for taking leases early. The caller can change the path afterwards; the
-guard in the kernel judges the exact device number again.
+The answer is a hint for rules and for taking leases early. The caller can change the path afterwards; the guard in the
+kernel judges the exact device number again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _libc.syscall.restype = ctypes.c_long
 
 
 def resolve(tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bool = True) -> DevNum | None:
-    """The block device that ``source`` names for task ``tid``, or None if it names none that we can see.
+    """Return the block device that ``source`` names for task ``tid``, or None if we see none.
 
     With ``may_wait`` false only what the kernel has cached is looked at. Raises BlockingIOError if that is not enough,
     and nothing else.
@@ -68,31 +68,37 @@ def resolve(tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bo
         os.close(fd)
 
 
-def content(tid: int, source: bytes, most: int, *, proc: Path = Path("/proc")) -> bytes:
-    """The first ``most`` bytes of the regular file that ``source`` names for task ``tid``. Raises OSError."""
+def read_file(tid: int, source: bytes, max_bytes: int, *, proc: Path = Path("/proc")) -> bytes:
+    """Read the first ``max_bytes`` of the regular file that ``source`` names for task ``tid``.
+
+    Raises OSError.
+    """
     fd = _open(f"{proc}/{tid}", source, True)
     try:
         if not stat.S_ISREG(cached_stat(fd).st_mode):
             raise OSError(errno.EINVAL, "not a regular file", source)
         with Path(f"/proc/self/fd/{fd}").open("rb") as file:
-            return file.read(most)
+            return file.read(max_bytes)
     finally:
         os.close(fd)
 
 
-def filesystem(tid: int, source: bytes, *, proc: Path = Path("/proc")) -> DevNum | None:
-    """On which filesystem ``source`` lies for task ``tid``, as far as the text tells. No filesystem is touched."""
+def filesystem_containing(tid: int, source: bytes, *, proc: Path = Path("/proc")) -> DevNum | None:
+    """Return the filesystem on which ``source`` lies for task ``tid``, judged by the text.
+
+    No filesystem is touched.
+    """
     task = proc / str(tid)
     try:
         where = source if source.startswith(b"/") else os.fsencode((task / "cwd").readlink()) + b"/" + source
     except OSError:
         return None
-    mount = mounts.covering(mounts.read(task / "mountinfo"), os.path.normpath(where))
+    mount = mounts.mount_containing(mounts.read(task / "mountinfo"), os.path.normpath(where))
     return mount.dev if mount is not None else None
 
 
 def openat2(dirfd: int, path: bytes, flags: int, resolve: int) -> int:
-    """openat2(2). Returns a descriptor; raises OSError."""
+    """Call openat2(2), and return a descriptor. Raises OSError."""
     how = _OpenHow(flags | os.O_CLOEXEC, 0, resolve)
     fd: int = _libc.syscall(
         ctypes.c_long(_SYS_OPENAT2),
@@ -121,7 +127,7 @@ def _open(place: str, source: bytes, may_wait: bool) -> int:
 
 
 def _path_of_cwd(task: Path, may_wait: bool) -> bytes:
-    """The working directory as a path in the caller's root, proven to lead there. Raises OSError."""
+    """Return the working directory as a verified path in the caller's root. Raises OSError."""
     root, cwd = (os.fsencode((task / name).readlink()) for name in ("root", "cwd"))
     root = root.rstrip(b"/")
     if cwd != root and not cwd.startswith(root + b"/"):

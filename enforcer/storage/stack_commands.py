@@ -13,19 +13,19 @@ from enforcer.storage.identity import names
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.usage.running_stacks import map_name
 
-Command = tuple[str, ...]
+CommandWords = tuple[str, ...]
 DEACTIVATE = ("lvchange", "-y", "-an")
 _POOL_LAYERS = ("tpool", "vpool")
 _SHELL = ("sh", "-c")
 
 
-def typed(command: Sequence[str]) -> str:
-    """Write a command as one types it into a shell."""
+def format_command(command: Sequence[str]) -> str:
+    """Format a command as one types it into a shell."""
     return command[2] if tuple(command[:2]) == _SHELL else shlex.join(command)
 
 
 def is_array(device: Device) -> bool:
-    """Tell an md array from its partitions and from other devices."""
+    """Return True for an md array, and False for its partitions and other devices."""
     return device.name.startswith("md") and "p" not in device.name[2:].lstrip("0123456789")[:1]
 
 
@@ -33,16 +33,22 @@ def is_bcache(device: Device) -> bool:
     return re.fullmatch(r"bcache[0-9]+", device.name) is not None
 
 
-def activated_as(device: Device) -> str:
-    """Return GROUP/VOLUME as lvchange takes it, or "" for a hidden part and for a device that is no volume."""
+def lvchange_name(device: Device) -> str:
+    """Return GROUP/VOLUME as lvchange takes it.
+
+    Returns "" for a hidden part, and for a device that is no volume.
+    """
     is_pool = (names.lvm_names(map_name(device)) or ("",))[-1] in _POOL_LAYERS
     return volume_name(device) if is_pool or not is_internal(device) else ""
 
 
-def stop_of(device: Device) -> Command:
-    """Return no command for a device that goes with another: a partition, or a hidden part of a volume."""
+def stop_command(device: Device) -> CommandWords:
+    """Return the command that stops a device.
+
+    It is empty for a device that goes with another: a partition, or a hidden part of a volume.
+    """
     if volume_name(device):
-        return (*DEACTIVATE, volume) if (volume := activated_as(device)) else ()
+        return (*DEACTIVATE, volume) if (volume := lvchange_name(device)) else ()
     if name := map_name(device):
         return "dmsetup", "remove", name
     if is_array(device):
@@ -52,6 +58,6 @@ def stop_of(device: Device) -> Command:
     return ("losetup", "-d", device.path) if device.name.removeprefix("loop").isdecimal() else ()
 
 
-def stop_of_cache(dev: DevNum) -> Command:
-    """Stop a cache of bcache, with all devices that it caches."""
+def stop_cache_command(dev: DevNum) -> CommandWords:
+    """Return the command that stops a cache of bcache, with all devices that it caches."""
     return *_SHELL, f"echo 1 > /sys/dev/block/{dev}/bcache/set/stop"

@@ -25,7 +25,7 @@ from enforcer.util.errors import EnforcerError
 #: Largest attribute that is read, in bytes. Text attributes end at one page, binary ones (VPD) at 64 KiB.
 LIMIT = 1 << 16
 
-_MISSING = frozenset(
+_MISSING_ERRNOS = frozenset(
     {errno.ENOENT, errno.ENOTDIR, errno.ENODEV, errno.ENXIO, errno.ELOOP, errno.EOPNOTSUPP, errno.ENODATA}
 )
 _as_path = lru_cache(maxsize=1024)(Path)
@@ -34,15 +34,15 @@ _UNPRINTABLE = re.compile(rb"[^ -$&-~]")  # and the percent sign
 
 
 class Unreadable(EnforcerError):
-    """An attribute is there and could not be learnt; what hangs on it stays unresolved."""
+    """An attribute exists but could not be read. What depends on it stays unresolved."""
 
 
-class Late(Unreadable):
-    """A disk or a filesystem has not answered yet. A request may wait, and look again."""
+class NoAnswerYet(Unreadable):
+    """A disk or a filesystem has not answered yet. A request may wait, and try again."""
 
 
 def read_bytes(path: Path | str, limit: int = LIMIT) -> bytes | None:
-    """The whole attribute, or None if it does not exist.
+    """Read the whole attribute, or return None if it does not exist.
 
     Raises Unreadable on any other error and if it is longer than ``limit`` bytes.
     """
@@ -59,7 +59,7 @@ def _read(path: Path | str, limit: int, *, in_pieces: bool) -> bytes | None:
         finally:
             os.close(fd)
     except OSError as error:
-        if error.errno in _MISSING:
+        if error.errno in _MISSING_ERRNOS:
             return None
         raise Unreadable(f"cannot read {escape(os.fsencode(path))}: {os.strerror(error.errno or 0)}") from error
     if len(data) > limit:
@@ -68,7 +68,10 @@ def _read(path: Path | str, limit: int, *, in_pieces: bool) -> bytes | None:
 
 
 def escape(data: bytes) -> str:
-    """Printable ASCII of any bytes: others, and the percent sign itself, become ``%XX``. Spaces stay."""
+    """Convert bytes to printable ASCII.
+
+    Other bytes, and the percent sign itself, become ``%XX``. Spaces stay.
+    """
     return _UNPRINTABLE.sub(_percent, data).decode()
 
 
@@ -77,29 +80,32 @@ def _percent(found: re.Match[bytes]) -> bytes:
 
 
 def exists(path: Path | str) -> bool:
-    """Tell whether an attribute or a directory is there. Raises Unreadable."""
+    """Return True if an attribute or a directory exists. Raises Unreadable."""
     try:
         os.stat(path)  # noqa: PTH116, a Path takes longer than the call
     except OSError as error:
-        if error.errno in _MISSING:
+        if error.errno in _MISSING_ERRNOS:
             return False
         raise Unreadable(f"cannot find {escape(os.fsencode(path))}: {os.strerror(error.errno or 0)}") from error
     return True
 
 
-def clean(data: bytes) -> str:
-    """Text of an attribute: padding at both ends (blanks, newlines, NULs) dropped, the rest escaped."""
+def clean_text(data: bytes) -> str:
+    """Strip blanks, newlines and NULs from both ends of an attribute, and escape the rest."""
     return _UNPRINTABLE.sub(_percent, data.strip(_PADDING)).decode()
 
 
 def read_text(path: Path | str) -> str | None:
-    """The attribute as printable ASCII without padding, or None if it does not exist. Raises Unreadable."""
+    """Read an attribute as printable ASCII without padding; None if it does not exist.
+
+    Raises Unreadable.
+    """
     data = _read(path, LIMIT, in_pieces=False)  # one read gives all of a text: Documentation/filesystems/sysfs.rst
     return None if data is None else _UNPRINTABLE.sub(_percent, data.strip(_PADDING)).decode()
 
 
 def read_int(path: Path | str) -> int | None:
-    """A decimal attribute, or None if it does not exist. Raises Unreadable if it is no number."""
+    """Read a decimal attribute; None if it does not exist. Raises Unreadable if it is no number."""
     text = read_text(path)
     if text is None:
         return None
@@ -110,7 +116,7 @@ def read_int(path: Path | str) -> int | None:
 
 
 def read_dev(directory: Path | str) -> DevNum | None:
-    """The ``dev`` file of a device's directory, or None if the device is gone. Raises Unreadable."""
+    """Read the ``dev`` file of a device's directory; None if it is gone. Raises Unreadable."""
     text = read_text(f"{directory}/dev")
     if text is None:
         return None
@@ -121,10 +127,10 @@ def read_dev(directory: Path | str) -> DevNum | None:
 
 
 def read_uevent(directory: Path | str) -> Mapping[str, str]:
-    """The ``uevent`` file as KEY -> escaped value; empty if there is none. Raises Unreadable.
+    """Read the ``uevent`` file as escaped values by key; empty without one. Raises Unreadable.
 
-    Lines without "=" are skipped. A key that comes twice keeps its first value, so that no value with a
-    newline in it can replace DEVNAME.
+    Lines without "=" are skipped. A key that comes twice keeps its first value, so that no value with a newline in it
+    can replace DEVNAME.
     """
     found: dict[str, str] = {}
     for line in map(escape, (read_bytes(f"{directory}/uevent") or b"").split(b"\n")):
@@ -135,28 +141,31 @@ def read_uevent(directory: Path | str) -> Mapping[str, str]:
 
 
 def children(directory: Path | str) -> tuple[str, ...]:
-    """Sorted names in a directory (``slaves``, ``holders``); empty if there is none. Raises Unreadable."""
+    """List the sorted names in a directory such as ``slaves``; none if it is missing.
+
+    Raises Unreadable.
+    """
     try:
         return tuple(sorted(os.listdir(directory)))  # noqa: PTH208, a Path takes longer than the call
     except OSError as error:
-        if error.errno in _MISSING:
+        if error.errno in _MISSING_ERRNOS:
             return ()
         raise Unreadable(f"cannot list {escape(os.fsencode(directory))}: {os.strerror(error.errno or 0)}") from error
 
 
 def device_dir(root: Path, dev: DevNum) -> Path | None:
-    """The real directory of a device below ``root``/sys/devices, or None if the kernel has no such device."""
+    """Return the real directory of a device below ``root``/sys/devices; None if there is none."""
     directory = _follow(link_of(root, dev))
     return None if directory is None else _as_path(directory)
 
 
 def link_of(root: Path, dev: DevNum) -> str:
-    """The path of the link by which sysfs finds a device by its number."""
+    """Return the path of the link by which sysfs finds a device by its number."""
     return f"{str(root).rstrip('/')}/sys/dev/block/{dev.major}:{dev.minor}"
 
 
 def real_path(path: Path | str) -> str:
-    """A path without links; as it is if it leads nowhere. Raises Unreadable."""
+    """Resolve the links in a path, or return it unchanged if it leads nowhere. Raises Unreadable."""
     return _follow(path) or str(path)
 
 
@@ -168,14 +177,14 @@ def _follow(link: Path | str) -> str | None:
         finally:
             os.close(fd)
     except OSError as error:
-        if error.errno in _MISSING:
+        if error.errno in _MISSING_ERRNOS:
             return None
         raise Unreadable(f"cannot follow {escape(os.fsencode(link))}: {os.strerror(error.errno or 0)}") from error
     return None if target.endswith(" (deleted)") else target  # d_path, fs/d_path.c
 
 
 def all_devices(root: Path) -> tuple[DevNum, ...]:
-    """Every block device that the kernel has now, partitions too, in order of number. Raises Unreadable."""
+    """List every current block device, partitions too, in order of number. Raises Unreadable."""
     found = []
     for name in children(root / "sys/dev/block"):
         try:
@@ -185,11 +194,12 @@ def all_devices(root: Path) -> tuple[DevNum, ...]:
     return tuple(sorted(found))
 
 
-def linked_devices(directory: Path, *, some: bool = False) -> tuple[tuple[str, DevNum], ...]:
-    """Name and number of each device linked in ``slaves`` or ``holders``.
+def linked_devices(directory: Path, *, allow_gone: bool = False) -> tuple[tuple[str, DevNum], ...]:
+    """Return the name and number of each device linked in ``slaves`` or ``holders``.
 
-    Raises Unreadable if one of them has no number any more: it went away while we looked. With ``some`` one that is
-    still there is enough: a multipath map keeps the link of a path that is gone until its table is loaded anew.
+    Raises Unreadable if one of them has no number any more, because it went away during the read. With ``allow_gone``,
+    one that is still there is enough: a multipath map keeps the link of a path that is gone until its table is loaded
+    anew.
     """
     found: list[tuple[str, DevNum]] = []
     gone = ""
@@ -199,16 +209,16 @@ def linked_devices(directory: Path, *, some: bool = False) -> tuple[tuple[str, D
             gone = name
         else:
             found.append((name, dev))
-    if gone and not (some and found):
+    if gone and not (allow_gone and found):
         raise Unreadable(f"{escape(os.fsencode(gone))} in {directory.parent.name}/{directory.name} went away")
     return tuple(found)
 
 
 def generation(root: Path, dev: DevNum) -> tuple[str, str] | None:
-    """Something that changes when a device number is given to another device, or None if it is free.
+    """Return a value that changes when a device number is reused; None if the number is free.
 
-    The sysfs path, and the disk's sequence number (``diskseq``, block/genhd.c, since Linux 5.15), which is
-    never used twice in a boot. Without ``diskseq`` the path alone must do. Raises Unreadable.
+    The sysfs path, and the disk's sequence number (``diskseq``, block/genhd.c, since Linux 5.15), which is never used
+    twice in a boot. Without ``diskseq`` the path alone must do. Raises Unreadable.
     """
     directory = _follow(link_of(root, dev))
     if directory is None:

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The kernel's own announcements of block devices, without udev between.
+"""Receives the kernel's uevents for block devices directly, without udev.
 
-A NETLINK_KOBJECT_UEVENT socket in multicast group 1 (lib/kobject_uevent.c). A message is ``action@devpath``,
-a NUL, then ``KEY=VALUE`` strings, each ended by a NUL. udevd sends its own messages to group 2, and any
-process with CAP_NET_ADMIN may send to group 1: only what the kernel sent (netlink port 0) is taken. If we are
-too slow the kernel drops messages and says ENOBUFS once; after that nothing is known, and everything must be
-looked at again.
+A NETLINK_KOBJECT_UEVENT socket in multicast group 1 (lib/kobject_uevent.c). A message is ``action@devpath``, a NUL,
+then ``KEY=VALUE`` strings, each ended by a NUL. udevd sends its own messages to group 2, and any process with
+CAP_NET_ADMIN may send to group 1: only what the kernel sent (netlink port 0) is taken. If we are too slow the kernel
+drops messages and says ENOBUFS once; after that nothing is known, and everything must be looked at again.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _KERNEL_GROUP = 1
 _PLAIN = re.compile(rb"[\0 -$&-~]*")  # a message in which ``escape`` would change no field
 _SO_RCVBUFFORCE = 33  # include/uapi/asm-generic/socket.h
 _BUFFER = 16 << 20
-_LARGEST = 1 << 16  # UEVENT_BUFFER_SIZE is 2 KiB; room for what a future kernel may add
+_MAX_MESSAGE_BYTES = 1 << 16  # UEVENT_BUFFER_SIZE is 2 KiB; room for what a future kernel may add
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,18 +98,18 @@ class UeventSocket:
         self._socket = sock
 
     def fileno(self) -> int:
-        """The descriptor to wait on for reading."""
+        """Return the descriptor to wait on for reading."""
         return self._socket.fileno()
 
     def drain(self) -> list[Uevent]:
-        """Every event that is waiting, in order. Never blocks. Raises OSError if the socket itself is broken.
+        """Return all pending events, in order.
 
-        Look at ``take_rescan()`` afterwards.
+        It never blocks, and raises OSError if the socket itself is broken. Call ``take_rescan()`` afterwards.
         """
         found: list[Uevent] = []
         while True:
             try:
-                data, _, flags, address = self._socket.recvmsg(_LARGEST)
+                data, _, flags, address = self._socket.recvmsg(_MAX_MESSAGE_BYTES)
             except BlockingIOError:
                 return found
             except OSError as error:
@@ -120,7 +119,7 @@ class UeventSocket:
                 if error.errno == errno.EINTR:
                     continue
                 raise
-            if not _from_kernel(address):
+            if not _is_from_kernel(address):
                 continue
             if flags & socket.MSG_TRUNC:
                 self._rescan = True
@@ -130,7 +129,7 @@ class UeventSocket:
                 found.append(event)
 
     def take_rescan(self) -> bool:
-        """True once after events were lost: everything must be looked at again."""
+        """Return True once after events were lost. All devices must then be scanned again."""
         rescan, self._rescan = self._rescan, False
         return rescan
 
@@ -148,6 +147,6 @@ class UeventSocket:
         self.close()
 
 
-def _from_kernel(address: object) -> bool:
-    """True for netlink port 0, which no process can have."""
+def _is_from_kernel(address: object) -> bool:
+    """Return True for netlink port 0, which no process can have."""
     return isinstance(address, tuple) and len(address) == 2 and address[0] == 0

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The udev rule that keeps udev from probing sanlock's disk of the leases after each change of the records.
+"""The udev rule that keeps udev from probing sanlock's lease disk after each write.
 
 udev probes a disk whenever a program that had it open for writing closes it (``watch`` in udev(7)). The rule lies in
 /run, and the daemon writes it at each start, so it follows the settings. udev loads it at one of its next events.
@@ -20,15 +20,18 @@ log = logging.getLogger(__name__)
 RULE = "run/udev/rules.d/99-enforcer-leases.rules"
 _MARK = "ENFORCER_LEASE_DISK"
 _WATCH_AGAIN = (("udevadm", "control", "--reload"), ("udevadm", "trigger", f"--property-match={_MARK}=1"))
-_ANSWER_S = 10.0
+_TIMEOUT_S = 10.0
 
 
 def _run(command: Sequence[str]) -> None:
-    subprocess.run(command, check=True, timeout=_ANSWER_S, stdin=subprocess.DEVNULL, capture_output=True)
+    subprocess.run(command, check=True, timeout=_TIMEOUT_S, stdin=subprocess.DEVNULL, capture_output=True)
 
 
-def _rule(device: str) -> str:
-    """Match each device that claims this name: the paths of a multipath map have its ``wwn-`` link too."""
+def _rule_text(device: str) -> str:
+    """Build a rule for each device that claims this name.
+
+    The paths of a multipath map have its ``wwn-`` link too.
+    """
     if not device.startswith("/dev/"):
         return ""
     name = re.sub(r"[^\w#+.:=@/-]", "?", device.removeprefix("/dev/"))  # udev would take others for syntax
@@ -37,9 +40,9 @@ def _rule(device: str) -> str:
     return f"# Written by enforcerd for [store] device.\n{rules}"
 
 
-def set_to(device: str, root: Path = Path("/"), run: Callable[[Sequence[str]], None] = _run) -> None:
+def update_rule(device: str, root: Path = Path("/"), run: Callable[[Sequence[str]], None] = _run) -> None:
     """Write the rule for this device, or remove it for "". An earlier disk is watched again. Raises nothing."""
-    file, rule = root / RULE, _rule(device)
+    file, rule = root / RULE, _rule_text(device)
     try:
         before = file.read_text(errors="replace") if file.exists() else ""
         if rule == before:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where a node tells the others that it uses what is leased to one of them.
+"""Conflict records, by which a node publishes that it uses a resource leased to another.
 
-A lease cannot say that: the store gave it to somebody else, and rightly so. But the holder must hear of it, because it
-is the holder's filesystem that is being destroyed, and nobody can see a mount of another kernel. So what a node cannot
-mend by itself it writes down, beside the leases.
+A lease cannot express that: the store has rightly granted it to the other node. But the holder must learn of it,
+because its filesystem is being destroyed, and nobody can see a mount of another kernel. So a node publishes, beside the
+leases, each conflict that it cannot resolve by itself.
 """
 
 from __future__ import annotations
@@ -26,40 +26,49 @@ class DoubleUse:
     holders: tuple[str, ...]  # nodes that have the lease
 
 
-class Board(Protocol):
-    """What nodes have written down of themselves."""
+class ConflictBoard(Protocol):
+    """The conflicts that the nodes have published."""
 
-    async def post(self, mine: Sequence[DoubleUse]) -> None:
-        """This node's list, whole; an empty one takes the record away. Raises StoreUnavailable."""
+    async def publish_conflicts(self, mine: Sequence[DoubleUse]) -> None:
+        """Replace this node's whole list of conflicts.
 
-    async def read(self) -> tuple[DoubleUse, ...]:
-        """Everybody's, without those of boots that are proven over. Raises StoreUnavailable."""
+        An empty list deletes the record. Raises StoreUnavailable.
+        """
 
+    async def read_conflicts(self) -> tuple[DoubleUse, ...]:
+        """Read the conflicts of all nodes, except those of boots that are proven over.
 
-@runtime_checkable
-class TellsUses(Protocol):
-    """A look at a store (``stores/interface.py``) that saw the board as well."""
-
-    def uses(self) -> tuple[DoubleUse, ...]:
-        """See Board.read."""
+        Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
-class HasBoard(Protocol):
-    """A lease store with a place for it."""
+class HasConflicts(Protocol):
+    """A snapshot of a store that includes the conflict board."""
 
-    def board(self) -> Board:
-        """Where this node reads and writes."""
+    def posted_conflicts(self) -> tuple[DoubleUse, ...]:
+        """Return the conflicts, as ``ConflictBoard.read_conflicts`` does."""
 
 
-class NoBoard:
-    """For a store of one node, or one that has no such place: what we post is what there is."""
+@runtime_checkable
+class HasConflictBoard(Protocol):
+    """A lease store that has a conflict board."""
+
+    def conflict_board(self) -> ConflictBoard:
+        """Return this node's conflict board."""
+
+
+class LocalConflictBoard:
+    """In-memory board for a store of one node, or for one without a board.
+
+    It returns only what this node has published.
+    """
 
     def __init__(self) -> None:
         self._mine: tuple[DoubleUse, ...] = ()
 
-    async def post(self, mine: Sequence[DoubleUse]) -> None:
+    async def publish_conflicts(self, mine: Sequence[DoubleUse]) -> None:
         self._mine = tuple(mine)
 
-    async def read(self) -> tuple[DoubleUse, ...]:
+    async def read_conflicts(self) -> tuple[DoubleUse, ...]:
         return self._mine

@@ -1,23 +1,22 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Who stands in the way of a claim, and who may be pushed aside: pure functions, shared by all stores.
+"""Pure rules, shared by all stores: which leases block a claim, and which may be taken over.
 
-A store reads the whole subtree of every LUN of a set at one moment, asks here, and writes only if nothing of
-what it read has changed since. So all rules of exclusion are in this one module, without I/O, and every
-property of theirs can be tested by generating histories.
+A store reads the whole subtree of every LUN of a set at one moment, applies these rules, and writes only if nothing
+that it read has changed since. So all rules of exclusion are in this one module, without I/O, and each of their
+properties can be tested by generating histories.
 
-Two holders exclude each other if they are different boots of nodes (a session more or less on the same boot
-is the same kernel), their resources meet, and their modes are not compatible. Only a holder that is *proven
-silent* can be taken over: a fencing fact about its very boot id, proof that the same machine is back under another
-boot id, or a session that has been gone for long enough while the lease bears a self-fencing guarantee. The first
-two can never become untrue again, so it does no harm that they were read a moment before the write. The third
-can: the node may come back and prolong its deadline while its table still says live. So the write that takes
-over by time must compare that the session is still gone, and it leaves a fencing fact behind
-(``Ruling.silenced``): that boot gets no session any more. A holder that is merely gone from sight is stranded,
-and stays in the way. A reader is the exception: it writes nothing, so its lease goes with its session, and it is not
-fenced.
+Two holders exclude each other if they are different boots of nodes (another session on the same boot is the same
+kernel), their resources meet, and their modes are not compatible. Only a holder that is *proven silent* can be taken
+over: by a fencing fact about its very boot id, by proof that the same machine is back under another boot id, or by a
+session that has been gone for long enough while the lease bears a self-fencing guarantee. The first two can never
+become untrue again, so it does no harm that they were read a moment before the write. The third can: the node may come
+back and prolong its deadline while its table still says live. So the write that takes over by time must compare that
+the session is still gone, and it leaves a fencing fact behind (``Ruling.silenced``): that boot gets no session any
+more. A holder that has merely disappeared is stranded, and keeps blocking. A reader is the exception: it writes
+nothing, so its lease ends with its session, and it is not fenced.
 
 Partitions and volumes with different names also exclude each other, in any mode, if their leases name a common sector.
-The only two exclusive leases of one resource that stand side by side are those of a hand-over.
+Two exclusive leases of one resource exist side by side only during a hand-over.
 """
 
 from __future__ import annotations
@@ -33,12 +32,12 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks import extents
 from enforcer.model.disks.pools import is_pool, pools_in
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.disks.volumes import around, is_change, is_volume
+from enforcer.model.disks.volumes import is_change, is_volume, parent_resource
 from enforcer.model.lease import (
     POD,
     SELF_FENCING,
-    UNHEARD,
     UNREADABLE,
+    UNREPORTED,
     Claim,
     Denied,
     Granted,
@@ -46,8 +45,8 @@ from enforcer.model.lease import (
     HeldLease,
     Holder,
     Lease,
+    LeaseStatus,
     Liveness,
-    Standing,
 )
 from enforcer.model.lease_facts import trim_facts
 from enforcer.util.errors import EnforcerError, LeaseLost, NodeLive, StoreUnavailable
@@ -57,22 +56,22 @@ _Record = TypeVar("_Record", Lease, CleanRelease)
 
 
 @dataclass(frozen=True, slots=True)
-class Witness:
-    """What is known of nodes at the moment of the read."""
+class NodeLiveness:
+    """Live and fenced nodes at one read of the store."""
 
     present: Mapping[str, Holder] = field(default_factory=dict)  # node name -> whose liveness record stands now
     fenced: AbstractSet[tuple[str, str]] = frozenset()  # (node name, boot id) of each fencing fact
     gone: AbstractSet[tuple[str, str]] = frozenset()  # those whose session has been gone for m (Absences)
     silenced: AbstractSet[tuple[str, str]] = frozenset()  # fencing facts about what they promised to silence alone
-    watched: bool = True  # False: the reader was away itself, or has just started (``attendance.py``)
+    steady_contact: bool = True  # False: the reader was away itself, or has just started (``attendance.py``)
 
     @property
     def barred(self) -> AbstractSet[tuple[str, str]]:
-        """(node name, boot id) of all who get nothing any more."""
+        """The (node name, boot id) of each boot that gets no grant any more."""
         return self.fenced | self.silenced
 
     def liveness(self, holder: Holder, guarantee: Guarantee = Guarantee.NONE) -> Liveness:
-        """What is known of the holder of a lease with that guarantee.
+        """Return the liveness of the holder of a lease with that guarantee.
 
         Nobody who still renews counts as fenced, whatever was confirmed.
         """
@@ -91,12 +90,12 @@ class Witness:
             if guarantee in SELF_FENCING:
                 return Liveness.SILENT
             # A clone may have the holder's initiator name too, and then the storage cannot tell the two apart.
-            if guarantee is Guarantee.RESERVATION and present is None and self.watched:
+            if guarantee is Guarantee.RESERVATION and present is None and self.steady_contact:
                 return Liveness.PREEMPTIBLE
         return Liveness.STRANDED
 
-    def held(self, lease: Lease) -> HeldLease:
-        """The lease with all that is known of its holder."""
+    def with_liveness(self, lease: Lease) -> HeldLease:
+        """Return the lease together with the liveness of its holder."""
         liveness, present = self.liveness(lease.holder, lease.guarantee), self.present.get(lease.holder.node)
         if lease.mode is Mode.PR and liveness is Liveness.STRANDED:
             return HeldLease(lease, Liveness.SILENT)
@@ -104,8 +103,8 @@ class Witness:
 
 
 @dataclass(frozen=True, slots=True)
-class Absences:
-    """Since when one process has seen nodes without a session, on its own boot clock.
+class AbsenceTimes:
+    """The times since which this process has seen nodes without a session, on its boot clock.
 
     The clock starts when the answer was there, which is later than the read; a process that has just started knows
     nothing and waits its full time.
@@ -115,36 +114,39 @@ class Absences:
     asked_ns: Mapping[tuple[str, str], int] = field(default_factory=dict)  # the same -> when the last read of it began
     lasts_ns: int | None = None  # how long a session lasts at least; None: every read finds all sessions
 
-    def noted(
+    def after_read(
         self, present: Mapping[str, Holder], holders: Iterable[Holder], now_ns: int, asked_ns: int | None = None
-    ) -> Absences:
-        """After one more read that found these sessions and these holders of leases. It began at ``asked_ns``.
+    ) -> AbsenceTimes:
+        """Return the state after a read that found these sessions and these holders of leases.
 
-        Who was not looked for as long as a session lasts may have been back.
+        The read began at ``asked_ns``. A boot that was not checked for as long as a session lasts may have been back,
+        so its time starts again.
         """
         live = {(name, holder.boot_id) for name, holder in present.items()}
-        since = {who: ns for who, ns in self.since_ns.items() if who not in live and (who[0], UNREADABLE) not in live}
-        asked = {who: ns for who, ns in self.asked_ns.items() if who in since}
-        for who in {(h.node, h.boot_id) for h in holders if (h.node, UNREADABLE) not in live} - live:
-            if self.lasts_ns is not None and now_ns - asked.get(who, now_ns) >= self.lasts_ns:
-                since[who] = now_ns
-            since.setdefault(who, now_ns)
-            asked[who] = now_ns if asked_ns is None else asked_ns
+        since = {
+            boot: ns for boot, ns in self.since_ns.items() if boot not in live and (boot[0], UNREADABLE) not in live
+        }
+        asked = {boot: ns for boot, ns in self.asked_ns.items() if boot in since}
+        for boot in {(h.node, h.boot_id) for h in holders if (h.node, UNREADABLE) not in live} - live:
+            if self.lasts_ns is not None and now_ns - asked.get(boot, now_ns) >= self.lasts_ns:
+                since[boot] = now_ns
+            since.setdefault(boot, now_ns)
+            asked[boot] = now_ns if asked_ns is None else asked_ns
         return replace(self, since_ns=since, asked_ns=asked)
 
-    def unchanged(self, asked_ns: int) -> Absences:
-        """After one more read of everything, which began then and found nothing new."""
+    def after_unchanged_read(self, asked_ns: int) -> AbsenceTimes:
+        """Return the state after a full read that began at ``asked_ns`` and found nothing new."""
         return replace(self, asked_ns=dict.fromkeys(self.asked_ns, asked_ns))
 
     def gone(self, now_ns: int, deadlines: Deadlines) -> frozenset[tuple[str, str]]:
-        """Who has been away for so long that a self-fencing guarantee has done its work."""
+        """Return the boots that have been absent long enough for self-fencing to be complete."""
         waits_ns = deadlines.taker_waits_ns()
-        return frozenset(who for who, since_ns in self.since_ns.items() if now_ns >= since_ns + waits_ns)
+        return frozenset(boot for boot, since_ns in self.since_ns.items() if now_ns >= since_ns + waits_ns)
 
 
 @dataclass(frozen=True, slots=True)
 class Ruling:
-    """The outcome for a set: what is in the way, what goes, what we want and what of it we have."""
+    """The decision on a set of claims: blocking leases, takeovers, and what is wanted and held."""
 
     me: Holder
     wanted: Mapping[ResourceId, Mode]  # in name order; our own earlier modes joined in
@@ -154,14 +156,18 @@ class Ruling:
     claims: Mapping[ResourceId, Claim] = field(default_factory=dict)  # ``wanted``, with extents and hand-overs
 
     def leases(self, token: int, since: str, guarantee: Guarantee, facts: Mapping[str, str]) -> tuple[Lease, ...]:
-        """The records of a grant. A lease that only gets other terms is still for the use that began back then.
+        """Build the lease records of a grant.
+
+        A lease that only gets other terms keeps the start time and facts of its use.
 
         But ``since`` begins anew before and after a hand-over. Otherwise the audit logs would show an overlap.
         """
         found = []
         for resource, claim in self.claims.items():
-            told = trim_facts(claim.facts or facts)
-            lease = Lease(resource, claim.mode, self.me, token, since, guarantee, told, claim.extents, claim.handover)
+            trimmed = trim_facts(claim.facts or facts)
+            lease = Lease(
+                resource, claim.mode, self.me, token, since, guarantee, trimmed, claim.extents, claim.handover
+            )
             before = self.mine.get(resource)
             restated = before is not None and (before.extents, before.handover) != (claim.extents, claim.handover)
             if before is not None and before.mode is claim.mode and restated:
@@ -172,7 +178,7 @@ class Ruling:
 
     @property
     def held_token(self) -> int | None:
-        """The token of the set if all of it is ours already as wanted; None if something must be written."""
+        """The token of the set if all of it is already held as wanted; None if a write is needed."""
         tokens = set()
         for resource, mode in self.wanted.items():
             lease = self.mine.get(resource)
@@ -184,8 +190,10 @@ class Ruling:
             tokens.add(lease.token)
         return tokens.pop() if len(tokens) == 1 and not self.blocking else None
 
-    def permit(self, sure: Mapping[ResourceId, int]) -> int | None:
-        """``held_token``, if no late write of ours can touch its records any more; None if they must be written.
+    def reusable_token(self, sure: Mapping[ResourceId, int]) -> int | None:
+        """Return ``held_token`` if no late write of ours can touch its records; else None.
+
+        With None, the records must be written.
 
         ``sure``: tokens of records whose release was never sent and that this process was granted or adopted.
         """
@@ -194,41 +202,48 @@ class Ruling:
 
     @property
     def absent(self) -> frozenset[str]:
-        """Nodes of which the write must compare that they got no session: who is taken over because it has none."""
+        """The nodes that are taken over because they have no session.
+
+        The write must compare that they still have none.
+        """
         why = (Liveness.SILENT, Liveness.PREEMPTIBLE)
         return frozenset(h.lease.holder.node for h in self.taken_over if h.liveness in why)
 
     @property
     def silenced(self) -> frozenset[tuple[str, str]]:
-        """(node name, boot id) of everybody who is taken over by time: the write must record a fencing fact about each.
+        """The (node name, boot id) of each writer that is taken over by time.
 
-        None about who is preempted: the storage silences it on this LUN alone. None about a reader.
+        The write must record a fencing fact about each. There is none about a preempted node, because the storage
+        silences it on this LUN alone, and none about a reader.
         """
         writers = (h for h in self.taken_over if h.lease.mode is not Mode.PR)
         gone = (h.lease.holder for h in writers if h.liveness is Liveness.SILENT)
         return frozenset((holder.node, holder.boot_id) for holder in gone)
 
-    def fresh(self, told: Mapping[ResourceId, int]) -> bool:
-        """False only if all was held under tokens in ``told`` and nobody else could write meanwhile.
+    def is_fresh(self, known_tokens: Mapping[ResourceId, int]) -> bool:
+        """Return False only if all was held under ``known_tokens`` and nobody else could write.
 
         Others write under CW too, so what was held in CW and is wanted in EX is fresh.
         """
         for resource, mode in self.wanted.items():
             lease = self.mine.get(resource)
-            if lease is None or lease.holder != self.me or told.get(resource) != lease.token:
+            if lease is None or lease.holder != self.me or known_tokens.get(resource) != lease.token:
                 return True
             if lease.mode is Mode.CW and mode is not Mode.CW:
                 return True
         return False
 
 
-def join(one: Mode, other: Mode) -> Mode:
-    """The weakest mode that covers both."""
+def covering_mode(one: Mode, other: Mode) -> Mode:
+    """Return the weakest mode that covers both."""
     return one if one is other else Mode.EX
 
 
-def all_readable(leases: Collection[HeldLease]) -> Collection[HeldLease]:
-    """Check a list of all leases for a decision that goes by their facts or volumes. Raises StoreUnavailable."""
+def require_readable(leases: Collection[HeldLease]) -> Collection[HeldLease]:
+    """Return the leases, or raise StoreUnavailable if one of them cannot be read.
+
+    This is for a decision that depends on the facts or volumes of all leases.
+    """
     for held in leases:
         if held.lease.holder.boot_id == UNREADABLE:
             raise StoreUnavailable(f"the lease of {held.lease.resource} cannot be read", hint="enforcer who")
@@ -241,13 +256,13 @@ def may_take_over(held: HeldLease) -> bool:
 
 
 def needs_takeover(held: HeldLease) -> bool:
-    """True for a writer that is gone, and that would have its disk again if it came back before anybody took it."""
+    """Return True for a writer that is gone, but would keep its disk if it returned first."""
     gone = held.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE, Liveness.SILENT)
     return gone and held.lease.mode is not Mode.PR
 
 
 def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, preempts: bool = False) -> Ruling:
-    """Hold the wanted set against all leases on its LUNs (more do no harm).
+    """Check the wanted set against all leases on its LUNs (more do no harm).
 
     ``preempts``: before it uses any of the set, the claimant makes itself the holder of the storage's reservation.
     """
@@ -255,14 +270,14 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
     ours = {h.lease.resource: h.lease for h in records if _same_boot(h.lease.holder, me)}
     claims = tuple(claims)
     takes_over = all(claim.takes_over for claim in claims)
-    wanted = by_resource(claims)
+    wanted = merge_by_resource(claims)
     for resource, claim in wanted.items():
         if resource in ours:
-            wanted[resource] = replace(claim, mode=join(ours[resource].mode, claim.mode))
+            wanted[resource] = replace(claim, mode=covering_mode(ours[resource].mode, claim.mode))
     blocking: list[HeldLease] = []
     taken_over: list[HeldLease] = []
     for record in records:
-        if not _same_boot(record.lease.holder, me) and _in_the_way(record, me, wanted, ours):
+        if not _same_boot(record.lease.holder, me) and _is_blocking(record, me, wanted, ours):
             preempted = preempts and record.liveness is Liveness.PREEMPTIBLE and record.lease.resource in wanted
             spared = not takes_over and needs_takeover(record)
             (taken_over if (preempted or may_take_over(record)) and not spared else blocking).append(record)
@@ -270,8 +285,10 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
     return Ruling(me, {r: claim.mode for r, claim in wanted.items()}, tuple(blocking), tuple(taken_over), mine, wanted)
 
 
-def near(records: Iterable[_Record], wanted: Iterable[Claim | Lease | CleanRelease]) -> list[_Record]:
-    """Leave out the records that cannot touch anything wanted. This looks at each, but calls no function for it.
+def nearby_records(records: Iterable[_Record], wanted: Iterable[Claim | Lease | CleanRelease]) -> list[_Record]:
+    """Select the records that may touch something wanted.
+
+    For speed, the loop calls no function of ours for each record.
 
     Those lie on another LUN, or have another name and other sectors. Unknown sectors may be anywhere.
     """
@@ -296,9 +313,13 @@ def near(records: Iterable[_Record], wanted: Iterable[Claim | Lease | CleanRelea
     return found
 
 
-def touched(records: Iterable[CleanRelease], leases: Collection[Lease]) -> list[CleanRelease]:
+def touched_clean_releases(records: Iterable[CleanRelease], leases: Collection[Lease]) -> list[CleanRelease]:
     """List the records of clean releases that a grant of these leases ends."""
-    return [x for x in near(records, leases) if any(x.is_touched_by(y.resource, y.extents) for y in near(leases, [x]))]
+    return [
+        x
+        for x in nearby_records(records, leases)
+        if any(x.is_touched_by(y.resource, y.extents) for y in nearby_records(leases, [x]))
+    ]
 
 
 def without(records: Iterable[_Record], gone: Collection[_Record]) -> tuple[_Record, ...]:
@@ -308,19 +329,22 @@ def without(records: Iterable[_Record], gone: Collection[_Record]) -> tuple[_Rec
     return tuple(kept)
 
 
-def by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:
-    """In name order. Of several claims of one resource, one is made that covers all."""
+def merge_by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:
+    """Index the claims by resource, in name order.
+
+    Several claims of one resource are merged into one that covers all.
+    """
     found: dict[ResourceId, Claim] = {}
     for claim in sorted(claims, key=lambda c: c.resource):
         other = found.setdefault(claim.resource, claim)
         if other is not claim:
             both = extents.union(claim.extents, other.extents)
-            found[claim.resource] = Claim(claim.resource, join(claim.mode, other.mode), both)
+            found[claim.resource] = Claim(claim.resource, covering_mode(claim.mode, other.mode), both)
     return found
 
 
-def under_token(ours: Mapping[ResourceId, Lease], releases: Iterable[Release]) -> list[Release]:
-    """Select the releases that may delete a lease of ``ours``, because it bears the very token that they name."""
+def matching_releases(ours: Mapping[ResourceId, Lease], releases: Iterable[Release]) -> list[Release]:
+    """Select the releases that name the very token of a lease in ``ours``, and so may delete it."""
     return [each for each in releases if each.resource in ours and ours[each.resource].token == each.token]
 
 
@@ -332,35 +356,43 @@ def check_released(lost: Collection[Release]) -> None:
 
 
 def stays_clean(record: CleanRelease, leases: Iterable[Lease]) -> bool:
-    """Tell whether none of these leases lets its holder write to the record's filesystem."""
+    """Return True if none of these leases lets its holder write to the record's filesystem."""
     return not any(x.mode is not Mode.PR and record.is_touched_by(x.resource, x.extents) for x in leases)
 
 
-def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
-    """Say who is in the way, and what to type if somebody is stranded and nobody lives."""
+def make_refusal(blocking: tuple[HeldLease, ...]) -> Denied:
+    """Build the refusal that names the blocking holder.
+
+    If all holders are stranded, its hint has the commands that confirm their fencing.
+    """
     live = [held for held in blocking if held.liveness is Liveness.LIVE]
     if live:
         first = live[0].lease
         reason = f"in use on {first.holder.node} since {first.since}" + (" by a reader" * (first.mode is Mode.PR))
-        return Denied(Standing.ELSEWHERE, reason + _user(first) + _others(blocking), blocking)
+        return Denied(
+            LeaseStatus.ELSEWHERE, reason + _describe_users(first) + _describe_other_blockers(blocking), blocking
+        )
     first = blocking[0].lease
-    reason = f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but may still write{_user(first)}"
-    reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
+    reason = (
+        f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) "
+        f"is gone but may still write{_describe_users(first)}"
+    )
+    reason += f"; {detail}" if (detail := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
-    return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking, "; ".join(commands))
+    return Denied(LeaseStatus.ELSEWHERE, reason + _describe_other_blockers(blocking), blocking, "; ".join(commands))
 
 
-def as_one(answers: Sequence[Granted | Denied]) -> Granted | Denied:
+def merge_answers(answers: Sequence[Granted | Denied]) -> Granted | Denied:
     """Join the answers for the uses of a joint set. One refusal refuses the set."""
     grants = [each for each in answers if isinstance(each, Granted)]
     if refusals := [each for each in answers if isinstance(each, Denied)]:
         blocking = tuple(held for each in refusals for held in each.blocking)
-        return refusal(blocking) if refusals[1:] and blocking else refusals[0]
+        return make_refusal(blocking) if refusals[1:] and blocking else refusals[0]
     leases = tuple(lease for each in grants for lease in each.leases)
     return Granted(max(each.token for each in grants), leases, any(each.fresh for each in grants))
 
 
-def taken_by(blocking: Iterable[HeldLease]) -> str:
+def describe_taker(blocking: Iterable[HeldLease]) -> str:
     """Name the program that has taken the lease of a live holder, as the end of a reason; "" if none is known."""
     live = (held.lease for held in blocking if held.liveness is Liveness.LIVE)
     programs = (lease.facts.get("comm") for lease in live if not is_change(lease.resource))  # LVM's words name it
@@ -368,10 +400,12 @@ def taken_by(blocking: Iterable[HeldLease]) -> str:
 
 
 def why_unproven(held: HeldLease) -> str:
-    """Say what is unusual about a stranded lease; "" if its node is simply gone."""
-    if held.lease.holder.boot_id.startswith(UNHEARD):
-        said = f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
-        return said + (", or is back and cannot prove that it is the same machine" if held.namesake else "")
+    """Describe what is unusual about a stranded lease; "" if its node is simply gone."""
+    if held.lease.holder.boot_id.startswith(UNREPORTED):
+        message = (
+            f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
+        )
+        return message + (", or is back and cannot prove that it is the same machine" if held.namesake else "")
     if held.namesake:
         return (
             f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
@@ -383,26 +417,29 @@ def why_unproven(held: HeldLease) -> str:
 
 
 def fence_command(holder: Holder) -> str:
-    """The command by which an administrator vouches that this boot of the node is silent."""
+    """Return the command by which an administrator confirms that this boot is silent."""
     return f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
 
 
-def check_fence(witness: Witness, known: Iterable[Holder], me: Holder, node: str, boot_id: str, *, force: bool) -> None:
-    """Whether a fencing fact about a boot may be recorded; ``known`` are the holders of all leases.
+def check_fence(
+    liveness: NodeLiveness, known: Iterable[Holder], me: Holder, node: str, boot_id: str, *, force: bool
+) -> None:
+    """Check that a fencing fact about a boot may be recorded.
 
-    Raises EnforcerError: a boot id of which nothing is known is a slip of the pen, a live node is not silent.
+    ``known`` are the holders of all leases. Raises EnforcerError for an unknown boot id, which is a typo, and for a
+    live node, which is not silent.
     """
-    present = witness.present.get(node)
+    present = liveness.present.get(node)
     boots = {holder.boot_id for holder in known if holder.node == node}
-    boots |= {boot for name, boot in witness.barred if name == node}
+    boots |= {boot for name, boot in liveness.barred if name == node}
     if present is not None:
         boots.add(present.boot_id)
     if boot_id not in boots:
-        told = f"known boot ids: {', '.join(sorted(boots))}" if boots else "the store knows nothing of that node"
-        raise EnforcerError(f"{node} has no lease and no session of boot id {boot_id}; {told}", hint="enforcer who")
+        detail = f"known boot ids: {', '.join(sorted(boots))}" if boots else "the store knows nothing of that node"
+        raise EnforcerError(f"{node} has no lease and no session of boot id {boot_id}; {detail}", hint="enforcer who")
     if (node, boot_id) == (me.node, me.boot_id):
         raise EnforcerError("a running node cannot be confirmed fenced from itself", hint="run this on another node")
-    if present is not None and boot_id.startswith(UNHEARD) and not force:
+    if present is not None and boot_id.startswith(UNREPORTED) and not force:
         raise NodeLive(
             f"{node} is live, and may be about to report",
             hint="if enforcer status there shows no trouble, and no other machine has its name, repeat with --force",
@@ -418,30 +455,33 @@ def _same_boot(one: Holder, other: Holder) -> bool:
     return one.node == other.node and one.boot_id == other.boot_id
 
 
-def _in_the_way(
+def _is_blocking(
     held: HeldLease, me: Holder, wanted: Mapping[ResourceId, Claim], ours: Mapping[ResourceId, Lease]
 ) -> bool:
     lease = held.lease
     if lease.holder.node == me.node and lease.resource in wanted:
         return True  # an earlier boot of ours: stores keep one record per resource and node, so it has to go
-    return any(excludes(lease, claim) and not _handed_over(held, me, claim, ours.get(r)) for r, claim in wanted.items())
+    return any(excludes(lease, claim) and not _is_handover(held, me, claim, ours.get(r)) for r, claim in wanted.items())
 
 
 def excludes(lease: Lease, claim: Claim) -> bool:
-    """The rule for what may lie side by side on two nodes: False if these two may."""
+    """Return True if the lease and the claim cannot coexist on two nodes."""
     one, other = lease.resource, claim.resource
-    if one.meets(other):
+    if one.overlaps(other):
         return not lease.mode.compatible(claim.mode)
     if one.lun != other.lun or not (lease.extents or claim.extents):
         return False
     if lease.extents and claim.extents:
         return extents.overlap(lease.extents, claim.extents)
     unknown, known = (other, one) if lease.extents else (one, other)
-    return is_volume(unknown) and around(unknown).meets(known)  # it may lie anywhere on its disk
+    return is_volume(unknown) and parent_resource(unknown).overlaps(known)  # it may lie anywhere on its disk
 
 
-def _handed_over(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) -> bool:
-    """True if the lease and the claim are the two sides of one hand-over. None begins with a node that is gone."""
+def _is_handover(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) -> bool:
+    """Return True if the lease and the claim are the two sides of one hand-over.
+
+    No hand-over starts with a node that is gone.
+    """
     handover = claim.handover
     if handover is None or (held.lease.resource, held.lease.handover) != (claim.resource, handover):
         return False
@@ -450,20 +490,22 @@ def _handed_over(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) 
     return handover.goes_to(me) and held.liveness is Liveness.LIVE
 
 
-def _user(lease: Lease) -> str:
+def _describe_users(lease: Lease) -> str:
     """Name the pod or the pools that a lease is for."""
     users = [f"pod {lease.facts[POD]}"] if lease.facts.get(POD) else []
     users += map(str, pools_in(lease.facts))
     return f" ({', '.join(users)})" if users else ""
 
 
-def _others(blocking: tuple[HeldLease, ...]) -> str:
+def _describe_other_blockers(blocking: tuple[HeldLease, ...]) -> str:
     count = max(0, sum(not is_pool(held.lease.resource.lun) for held in blocking) - 1)
     return f", and {count} more in the way" if count else ""
 
 
-def exclusive_only(claims: Iterable[Claim], promised: Guarantee) -> Guarantee:
-    """What a grant of these may promise. A reservation lets one node write, so nothing shared is reserved.
+def guarantee_for_modes(claims: Iterable[Claim], promised: Guarantee) -> Guarantee:
+    """Return the guarantee that a grant of these claims may promise.
+
+    A reservation lets one node write, so nothing shared is reserved.
 
     A reader promises nothing, so nothing is cut or reset for it.
     """
@@ -474,8 +516,10 @@ def exclusive_only(claims: Iterable[Claim], promised: Guarantee) -> Guarantee:
     return Guarantee.NONE if shared and promised is Guarantee.RESERVATION else promised
 
 
-def weakest(promised: Guarantee, mine: Collection[Lease]) -> Guarantee:
-    """What a grant may promise that writes these leases anew. What is in use already never comes to promise more.
+def weakest_guarantee(promised: Guarantee, mine: Collection[Lease]) -> Guarantee:
+    """Return the guarantee that a grant may promise when it rewrites these leases.
+
+    What is already in use never comes to promise more.
 
     A pool may have some members that are cut, and others for which the machine is reset. A reset silences all.
     """

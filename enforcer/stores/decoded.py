@@ -17,29 +17,32 @@ _BY_CONTENT = 2  # later formats of marshal also depend on which objects are sha
 
 
 @dataclass(slots=True)
-class _Entry(Generic[T]):
+class _CacheEntry(Generic[T]):
     value: T
     record: Any
     encoded: Any = None
 
 
-class Decoded(Generic[T]):
-    """The ``values`` of one read. Later reads share them, so nobody may change them."""
+class DecodeCache(Generic[T]):
+    """The decoded ``values`` of one read.
+
+    Later reads share them, so nobody may change them.
+    """
 
     def __init__(self) -> None:
         self.values: list[T] = []
-        self._by_content: dict[object, _Entry[T]] = {}
-        self._by_id: dict[int, _Entry[T]] = {}
+        self._by_content: dict[object, _CacheEntry[T]] = {}
+        self._by_id: dict[int, _CacheEntry[T]] = {}
 
-    def next(self, decode: Callable[..., T], calls: Iterable[tuple[Any, ...]]) -> Decoded[T]:
+    def decode_next(self, decode: Callable[..., T], calls: Iterable[tuple[Any, ...]]) -> DecodeCache[T]:
         """Decode another read. ``calls``: the arguments of ``decode`` for each record, which is the last of them."""
-        made: Decoded[T] = Decoded()
+        made: DecodeCache[T] = DecodeCache()
         for arguments in calls:
             try:
                 content: object = marshal.dumps(arguments, _BY_CONTENT)  # unlike ==, it tells 1 from true
             except ValueError:  # no plain JSON
                 content = object()
-            entry = self._by_content.get(content) or _Entry(decode(*arguments), arguments[-1])
+            entry = self._by_content.get(content) or _CacheEntry(decode(*arguments), arguments[-1])
             made.values.append(entry.value)
             made._by_content[content] = entry
             made._by_id[id(entry.value)] = entry
@@ -55,7 +58,7 @@ class Decoded(Generic[T]):
         for value in values:
             entry = self._by_id.get(id(value))
             if entry is None or entry.value is not value:
-                entry = _Entry(value, None)
+                entry = _CacheEntry(value, None)
             entry.encoded = entry.encoded or encode(value)
             found.append(entry.encoded)
         return found

@@ -22,18 +22,21 @@ VERSION = 1
 
 
 class HighestTokens:
-    """One file. Not for two processes; only one enforcerd runs."""
+    """The file of the highest tokens. It is not for two processes; only one enforcerd runs."""
 
     def __init__(self, path: Path, cluster: str) -> None:
         self.path = path
         self.known: Mapping[str, int] = {}  # replaced, never changed: who holds it has what was known then
-        self.set_back = ""  # the sentence that told that the store has forgotten grants
+        self.rollback_reason = ""  # the sentence that told that the store has forgotten grants
         self._cluster = cluster
         self._saved: tuple[Mapping[str, int], str] = ({}, "")
         self._saving = asyncio.Lock()
 
     def load(self) -> None:
-        """Raises StoreUnavailable for a file that is there and cannot be used: nothing is forgotten silently."""
+        """Read the file.
+
+        Raises StoreUnavailable for one that exists and cannot be used: nothing is forgotten silently.
+        """
         try:
             body = json.loads(self.path.read_bytes())
             if body["version"] != VERSION:
@@ -48,34 +51,40 @@ class HighestTokens:
             raise StoreUnavailable(
                 f"cannot read the highest tokens seen from {self.path}: {error}", hint=self.remedy
             ) from None
-        self.known, self.set_back = self._saved = known, set_back
+        self.known, self.rollback_reason = self._saved = known, set_back
 
     @property
     def remedy(self) -> str:
-        """For an administrator who knows that the tokens did begin anew."""
+        """The remedy for an administrator who knows that the tokens did start again."""
         return f"end all guarded uses of this node, rm {quote(str(self.path))}, restart enforcerd"
 
     async def raise_to(self, seen: Mapping[str, int]) -> None:
-        """Remember what is higher than before; returns when it is on disk. Raises StoreUnavailable."""
+        """Record the tokens that are higher than before, and return when they are on disk.
+
+        Raises StoreUnavailable.
+        """
         higher = {lun: token for lun, token in seen.items() if token > self.known.get(lun, 0)}
         if higher:
             self.known = {**self.known, **higher}
         async with self._saving:
-            now = (self.known, self.set_back)
+            now = (self.known, self.rollback_reason)
             if now == self._saved:
                 return
             try:
                 await asyncio.to_thread(self._save, *now)
             except OSError as error:
-                what = f"cannot write the highest tokens seen to {self.path}: {error.strerror}"
+                message = f"cannot write the highest tokens seen to {self.path}: {error.strerror}"
                 raise StoreUnavailable(
-                    what, hint="free space on its filesystem, or check that root may write"
+                    message, hint="free space on its filesystem, or check that root may write"
                 ) from None
             self._saved = now
 
-    async def distrust(self, sentence: str) -> None:
-        """The store has forgotten grants: it is not believed any more. Raises StoreUnavailable."""
-        self.set_back = self.set_back or sentence
+    async def record_rollback(self, reason: str) -> None:
+        """Record that the store has lost grants, so that it is not trusted any more.
+
+        Raises StoreUnavailable.
+        """
+        self.rollback_reason = self.rollback_reason or reason
         await self.raise_to({})
 
     def _save(self, known: Mapping[str, int], set_back: str) -> None:

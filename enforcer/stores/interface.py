@@ -1,28 +1,27 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What every lease store promises, whichever engine is behind it.
+"""The interface and the promises of every lease store, whichever engine is behind it.
 
 The promises, which one conformance suite proves against every real engine:
 
 - A set is taken as a whole or not at all, in one transaction, under one token.
 - An answer is a fact, never a guess: an engine that is silent, damaged or talks nonsense gives ``Denied``
-  with ``Standing.UNKNOWN``. No time-out ever becomes FREE, and no failure of the engine leaves ``acquire`` as
+  with ``LeaseStatus.UNKNOWN``. No time-out ever becomes FREE, and no failure of the engine leaves ``acquire`` as
   an exception.
 - Tokens only grow. A record is deleted only by whoever names its token, or by a takeover from a holder that
   is proven silent.
 
-**The token rule.** A holder that wants only what it holds already, all of it under one token and in modes
-that cover the wanted ones, with the same extents and hand-over, gets that token again and nothing is written.
-In every other case all records of
-the set are written anew under one new token, the kept ones too: the token by which the caller knew them is
-then over, and ``Granted.leases`` tells the new one.
+**The token rule.** A holder that wants only what it holds already, all of it under one token and in modes that cover
+the wanted ones, with the same extents and hand-over, gets that token again and nothing is written. In every other case
+all records of the set are written anew under one new token, the kept ones too: the token by which the caller knew them
+is then over, and ``Granted.leases`` tells the new one.
 
 **A joint set** has the claims of several uses, each with its own facts. An external peer keeps one set of facts for a
 grant, so it gets these uses side by side. They then have several tokens, and a refusal can leave some of them granted.
 
-**When a grant is fresh.** ``Granted.fresh`` is false only if this very process was told the tokens of all
-records of the set before, and no other node could write since. After a restart the first grant is fresh
-although the records were ours all the time: the process before us may have died between its grant and the
-dropping of its caches, and nobody can tell. The same holds for a grant whose answer was lost.
+**When a grant is fresh.** ``Granted.fresh`` is false only if this very process was told the tokens of all records of
+the set before, and no other node could write since. After a restart the first grant is fresh although the records were
+ours all the time: the process before us may have died between its grant and the dropping of its caches, and nobody can
+tell. The same holds for a grant whose answer was lost.
 
 **Kubernetes promises less**, because it writes one object at a time. The daemon needs no more:
 
@@ -56,7 +55,7 @@ class LeaseStore(Protocol):
         """Make the store ready. Raises EnforcerError with a hint if it can never work as configured."""
 
     async def close(self) -> None:
-        """Let go of files and connections. No lease ends by this."""
+        """Close files and connections. No lease ends by this."""
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         """Take the whole set or nothing, with an answer within ``budget_s`` seconds. Raises no EnforcerError.
@@ -65,32 +64,39 @@ class LeaseStore(Protocol):
         """
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
-        """Give back what is held under ``token``.
+        """Release what is held under ``token``.
 
         Raises LeaseLost if any record is gone or bears another token (what is ours is released nevertheless),
         StoreUnavailable if the store did not answer; to try again is then safe.
         """
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
-        """All leases, or those on one LUN and its parts, by a linearizable read. Raises StoreUnavailable."""
+        """Read all leases, or those on one LUN and its parts, linearizably.
+
+        Raises StoreUnavailable.
+        """
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
-        """By LUN, the node and the token of the last grant on it, whether that is still held or not.
+        """Return the node and token of the last grant on each LUN, whether it is still held or not.
 
-        For a node to learn that another one has used a LUN while nobody looked. Raises StoreUnavailable.
+        A node learns from it that another one has used a LUN between two of its reads. Raises StoreUnavailable.
         """
 
     async def fences(self) -> Mapping[tuple[str, str], str]:
-        """(node, boot id) of each fencing fact -> when it was recorded, RFC 3339. Raises StoreUnavailable.
+        """Return the time (RFC 3339) of each fencing fact, by (node, boot id).
 
-        Without those about a boot that still renews: whatever was confirmed, it is not silent.
+        Facts about a boot that still renews are left out: whatever was confirmed, it is not silent. Raises
+        StoreUnavailable.
         """
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        """All nodes of which the store knows anything, live or not. Raises StoreUnavailable."""
+        """Return all nodes that the store knows, live or not. Raises StoreUnavailable."""
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
-        """Tell which LUNs this node sees, under which policy. Raises StoreUnavailable, LeaseLost."""
+        """Publish which LUNs this node sees, and under which policy.
+
+        Raises StoreUnavailable, LeaseLost.
+        """
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         """Record that this boot of ``node`` is proven silent; its leases may then be taken over.
@@ -107,77 +113,94 @@ class LeaseStore(Protocol):
         """
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
-        """Remove and return this node's leases of the boots that it follows (``Holder.after``): that kernel is gone.
+        """Remove and return the leases of this node's earlier boots that are proven over.
+
+        Those are the boots that it follows (``Holder.after``).
 
         Raises StoreUnavailable, LeaseLost.
         """
 
 
-class Telling(Protocol):
-    """Who tells what a lease store holds: the store itself, or one look at it."""
+class StoreReader(Protocol):
+    """Read-only view of the store: the store itself, or a snapshot of it."""
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
-        """See LeaseStore.leases."""
+        """Return the leases, as ``LeaseStore.leases`` does."""
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
-        """See LeaseStore.last_grants."""
+        """Return the last grants, as ``LeaseStore.last_grants`` does."""
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        """See LeaseStore.nodes."""
+        """Return the nodes, as ``LeaseStore.nodes`` does."""
 
 
 @runtime_checkable
-class TellsAtOnce(Protocol):
-    """A store that answers all these questions from one look at its records."""
+class TakesSnapshots(Protocol):
+    """A store that can answer all queries of ``StoreReader`` from one snapshot."""
 
-    async def look(self) -> Telling:
-        """Look now. What the answer tells is of one moment, which is later than this call. Raises StoreUnavailable."""
+    async def take_snapshot(self) -> StoreReader:
+        """Take a snapshot of one moment, which is later than this call. Raises StoreUnavailable."""
 
 
-async def look(store: LeaseStore) -> Telling:
-    """For a caller with several questions: one look, if the store can do that. Raises StoreUnavailable."""
-    return await store.look() if isinstance(store, TellsAtOnce) else store
+async def read_snapshot(store: LeaseStore) -> StoreReader:
+    """Return a snapshot for several queries, or the store itself if it has none.
+
+    Raises StoreUnavailable.
+    """
+    return await store.take_snapshot() if isinstance(store, TakesSnapshots) else store
 
 
 @runtime_checkable
-class TellsNearby(Protocol):
-    """A store that cannot afford to tell every node everything in every round."""
+class TakesNearbySnapshots(Protocol):
+    """A store that cannot afford to send all records to every node in every round."""
 
-    async def nearby(self) -> Telling:
-        """Tell of this node's leases, of those in its way, and of some other nodes for each shared LUN.
+    async def take_nearby_snapshot(self) -> StoreReader:
+        """Take a snapshot of this node's leases, their blockers, and some peers for each shared LUN.
 
-        Among them is one for each way in which that LUN is guarded or not.
-        What other nodes have done may be missing for a while. Raises StoreUnavailable.
+        Among those peers is one for each way in which that LUN is guarded or not. What other nodes have done may be
+        missing for a while. Raises StoreUnavailable.
         """
 
 
-async def look_nearby(store: LeaseStore) -> Telling:
-    """For a caller that asks again and again on every node. Raises StoreUnavailable."""
-    return await (store.nearby() if isinstance(store, TellsNearby) else look(store))
+async def read_nearby_snapshot(store: LeaseStore) -> StoreReader:
+    """Return the cheapest snapshot, for a caller that reads repeatedly on every node.
+
+    Raises StoreUnavailable.
+    """
+    return await (store.take_nearby_snapshot() if isinstance(store, TakesNearbySnapshots) else read_snapshot(store))
 
 
 @runtime_checkable
 class ForgetsGrants(Protocol):
-    """A store that keeps no trace of a grant after its release, and tells in another way of a takeover."""
+    """A store that keeps no trace of a released grant, and reports a takeover in another way."""
 
     async def is_deposed(self) -> bool:
-        """Tell whether this boot is fenced, or a later boot of its machine has its name. Raises StoreUnavailable."""
+        """Return True if this boot is fenced, or a later boot of its machine has its name.
+
+        Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
-class FindsUses(Protocol):
+class FindsUnleasedUses(Protocol):
     """A store whose rounds leave nodes out, and that can search their uses without a lease instead."""
 
     async def has_unleased_uses(self, luns: Collection[str]) -> bool:
-        """Tell whether another node has published such a use on one of these LUNs. Raises StoreUnavailable."""
+        """Return True if another node has published a use without a lease on one of these LUNs.
+
+        Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
-class TellsAbsences(Protocol):
+class EstimatesAbsences(Protocol):
     """A store that knows more of absent nodes than it can prove. That is only for findings."""
 
     async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
-        """Call the nodes of a look silent that seem so, and leave out those that have left. Raises nothing."""
+        """Mark the nodes of a snapshot that seem silent, and leave out those that have left.
+
+        Raises nothing.
+        """
 
 
 @runtime_checkable
@@ -185,35 +208,50 @@ class KeepsCleanReleases(Protocol):
     """A store that hands the record of a clean release to the next holder (``Granted.clean_before``)."""
 
     async def release_all(self, releases: Sequence[Release]) -> None:
-        """Release leases of any tokens in few steps, as ``LeaseStore.release`` does. Each step keeps their records."""
+        """Release leases of any tokens in few steps, as ``LeaseStore.release`` does.
 
-    async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
-        """Delete their records. False if there was none. Raises StoreUnavailable."""
+        Each step also writes the records of its clean releases.
+        """
+
+    async def clear_clean_releases(self, resources: Collection[ResourceId]) -> bool:
+        """Delete the records of these resources' clean releases.
+
+        False if there was none. Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
-class Joins(Protocol):
+class WaitsToJoin(Protocol):
     """A store in which a node that was away waits for the others before its first grant."""
 
     @property
-    def joining(self) -> str:
+    def join_wait_reason(self) -> str:
         """The reason why grants wait; "" if they do not."""
 
 
 @runtime_checkable
-class TellsStarts(Protocol):
-    """A store in which a new boot speaks before it has a session. That proves nothing, and frees no lease."""
+class ShowsStartingBoots(Protocol):
+    """A store in which a new boot writes a record before it has a session.
+
+    That proves nothing, and frees no lease.
+    """
 
     async def starting_boot(self, node: str) -> str:
-        """Name the boot that has spoken last for a node without a session, or "". Raises StoreUnavailable."""
+        """Return the boot that has written last for a node without a session, or "".
+
+        Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
 class CanBeFull(Protocol):
-    """A store that can run out of room, and says so."""
+    """A store that can run out of space, and reports that."""
 
-    async def check_room(self) -> None:
-        """Raises StoreFull if a new lease would not fit, or another EnforcerError if the store does not tell."""
+    async def check_space(self) -> None:
+        """Raise StoreFull if a new lease would not fit.
+
+        It raises another EnforcerError if the store does not answer.
+        """
 
 
 @runtime_checkable
@@ -230,8 +268,11 @@ class HasPaths(Protocol):
 
 
 @runtime_checkable
-class HearsOfUses(Protocol):
-    """A store that wants to hear, beside all that, when a lease is put to use."""
+class ObservesUses(Protocol):
+    """A store that wants to be notified when a lease is put to use."""
 
-    async def in_use(self, resources: frozenset[ResourceId]) -> None:
-        """These are held, and the kernel counts a use of each of them. Raises StoreUnavailable, LeaseLost."""
+    async def notify_in_use(self, resources: frozenset[ResourceId]) -> None:
+        """Notify the store that the kernel counts a use of each of these held resources.
+
+        Raises StoreUnavailable, LeaseLost.
+        """

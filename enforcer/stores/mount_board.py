@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where nodes tell each other what they have mounted, for people who ask one node about all of them.
+"""The board on which nodes publish their mounts, so that one node can show those of all.
 
-No verdict goes by it. So a store may do without such a place, and what stands there may be some seconds old.
+No verdict depends on it. So a store may do without one, and its content may be some seconds old.
 """
 
 from __future__ import annotations
@@ -15,28 +15,34 @@ from enforcer.model.mounted import GuardedMount
 
 @dataclass(frozen=True, slots=True)
 class NodeMounts:
-    """What one node has told of itself."""
+    """The mounts that one node has published."""
 
     boot_id: str
     mounts: tuple[GuardedMount, ...]
 
 
 class MountBoard(Protocol):
-    """What nodes have written down of themselves."""
+    """The mounts that the nodes have published."""
 
-    async def post(self, mine: Mapping[str, GuardedMount]) -> None:
-        """This node's mounts, whole, by id. Only what has changed is written. Raises StoreUnavailable."""
+    async def publish_mounts(self, mine: Mapping[str, GuardedMount]) -> None:
+        """Publish all mounts of this node, by id.
 
-    def doubt(self) -> None:
-        """What was written may be lost: the next :meth:`post` looks."""
+        Only what has changed is written. Raises StoreUnavailable.
+        """
 
-    async def read(self) -> Mapping[str, NodeMounts]:
-        """Everybody's, by node. Nodes of versions that do not tell are missing. Raises StoreUnavailable."""
+    def mark_uncertain(self) -> None:
+        """Note that published mounts may be lost, so that the next :meth:`publish_mounts` reads first."""
+
+    async def read_mounts(self) -> Mapping[str, NodeMounts]:
+        """Read the mounts of all nodes, by node.
+
+        Nodes of versions that do not publish them are missing. Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable
 class HasMountBoard(Protocol):
-    """A lease store with a place for it."""
+    """A lease store that has a mount board."""
 
     def mount_board(self) -> MountBoard:
-        """Where this node reads and writes."""
+        """Return this node's mount board."""

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The other names of nodes that a store has retired by itself. The marks that they have left on disks bear those."""
+"""Other names of nodes that a store has retired by itself.
+
+The marks that those nodes have left on disks bear these names.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +10,18 @@ from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
 from enforcer.model.lease import NodeRecord
-from enforcer.stores.interface import LeaseStore, TellsNearby, look
+from enforcer.stores.interface import LeaseStore, TakesNearbySnapshots, read_snapshot
 
 
 @runtime_checkable
-class _TellsRetired(Protocol):
-    """A look at such a store."""
+class _HasRetiredNodes(Protocol):
+    """A snapshot of a store that retires nodes by itself."""
 
-    def retired(self) -> Sequence[NodeRecord]:
+    def retired_nodes(self) -> Sequence[NodeRecord]:
         """List the retired nodes that had other names. Their records have nothing else."""
 
 
 async def nodes_with_retired(store: LeaseStore) -> Sequence[NodeRecord]:
     """List the nodes as ``LeaseStore.nodes`` does, and the retired ones too. Raises StoreUnavailable."""
-    seen = await look(store) if isinstance(store, TellsNearby) else store
-    return [*await seen.nodes(), *(seen.retired() if isinstance(seen, _TellsRetired) else ())]
+    snapshot = await read_snapshot(store) if isinstance(store, TakesNearbySnapshots) else store
+    return [*await snapshot.nodes(), *(snapshot.retired_nodes() if isinstance(snapshot, _HasRetiredNodes) else ())]

@@ -15,11 +15,13 @@ _OVER = (Liveness.FENCED, Liveness.REBOOTED)
 
 
 @runtime_checkable
-class Retires(Protocol):
+class RetiresNodes(Protocol):
     """A store that can forget a node."""
 
     async def retire(self, node: str) -> str | None:
-        """Forget which LUNs the node saw. It may return a sentence on what is left for the administrator to do.
+        """Forget which LUNs the node saw.
+
+        It may return a sentence on what is left for the administrator to do.
 
         Raises as :func:`check_retire` does, and StoreUnavailable.
         """

@@ -35,14 +35,14 @@ from enforcer.model.lease import (
     HeldLease,
     Holder,
     Lease,
+    LeaseStatus,
     NodeRecord,
-    Standing,
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import terms
-from enforcer.stores.claims import Witness, check_fence, judge, refusal
+from enforcer.stores.claims import NodeLiveness, check_fence, judge, make_refusal
 from enforcer.stores.interface import CanBeFull
-from enforcer.stores.retiring import Retires, check_retire
+from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.util.errors import EnforcerError, Hint, LeaseLost, StoreFull, StoreUnavailable
 
 T = TypeVar("T")
@@ -73,7 +73,7 @@ commit;
 """
 
 # What a primary result code (https://sqlite.org/rescode.html) means to an administrator: sentence, remedy.
-TROUBLE = {
+ERROR_MESSAGES = {
     sqlite3.SQLITE_BUSY: ("is locked by another process", "only one enforcerd may use it"),
     sqlite3.SQLITE_READONLY: (
         "cannot be written",
@@ -96,7 +96,7 @@ TROUBLE = {
 }
 
 
-class SqliteStore(Retires, CanBeFull):
+class SqliteStore(RetiresNodes, CanBeFull):
     """The LeaseStore in a file. It cannot know whether another node sees a LUN too, so its caller checks that."""
 
     name = "sqlite"
@@ -107,14 +107,17 @@ class SqliteStore(Retires, CanBeFull):
         # Another machine never writes to this file, so every earlier boot in it is over here.
         self.holder = replace(holder, after=None)
         self.path = path
-        self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
+        self._known_tokens: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._db: sqlite3.Connection | None = None
         self._closed = False
         self._was_full = False
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-db")
 
     async def open(self) -> None:
-        """Raises StoreUnavailable, with sentence and remedy, for a file that cannot be used."""
+        """Open the database, and register this node.
+
+        Raises StoreUnavailable, with message and remedy, for a file that cannot be used.
+        """
         await self._in_thread(self._open, OPEN_S)
         try:
             await self._write(self._register, OPEN_S)
@@ -123,39 +126,42 @@ class SqliteStore(Retires, CanBeFull):
             raise
 
     async def close(self) -> None:
-        """The store cannot be opened again. To close it twice does no harm."""
+        """Close the store for good. To close it twice does no harm."""
         if not self._closed:
             self._closed = True
             await asyncio.get_running_loop().run_in_executor(self._thread, self._close)
             self._thread.shutdown(wait=False)
 
-    async def check_room(self) -> None:
-        """See CanBeFull. Only a write tells, so it is tried only after another one has failed."""
+    async def check_space(self) -> None:
+        """Raise StoreFull if the database is still full.
+
+        Only a write can show that, so it is tried only after another one has failed.
+        """
         if self._was_full:
-            await self._write(_use_room)
+            await self._write(_probe_space)
             self._was_full = False
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
-            return Denied(Standing.UNKNOWN, "nothing was asked for")
+            return Denied(LeaseStatus.UNKNOWN, "nothing was asked for")
         try:
             answer = await self._write(lambda db: self._acquire(db, claims, facts), budget_s)
         except EnforcerError as error:
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            return Denied(LeaseStatus.UNKNOWN, str(error), remedy=error.hint)
         if isinstance(answer, Granted):  # told only now that it is committed
-            self._told.update((lease.resource, answer.token) for lease in answer.leases)
+            self._known_tokens.update((lease.resource, answer.token) for lease in answer.leases)
         return answer
 
     def _acquire(self, db: sqlite3.Connection, claims: frozenset[Claim], facts: Mapping[str, str]) -> Granted | Denied:
         wanted = {claim.resource for claim in claims}
         me = self.holder
-        witness = self._witness(db)
-        found = self._ours(db, wanted)  # the other leases of this boot are in nobody's way
+        liveness = self._liveness(db)
+        found = self._own_leases(db, wanted)  # the other leases of this boot are in nobody's way
         for lun in {resource.lun for resource in wanted}:
             found += _select(db, "where lun = ? and not (node = ? and boot_id = ?)", lun, me.node, me.boot_id)
-        ruling = judge(claims, me, (replace(witness.held(lease), namesake="") for lease in found))
+        ruling = judge(claims, me, (replace(liveness.with_liveness(lease), namesake="") for lease in found))
         if ruling.blocking:
-            return refusal(ruling.blocking)
+            return make_refusal(ruling.blocking)
         token = ruling.held_token
         if token is not None:
             leases = tuple(ruling.mine[resource] for resource in ruling.wanted)
@@ -168,19 +174,19 @@ class SqliteStore(Retires, CanBeFull):
                 _delete(db, gone.lease)
             for lease in leases:
                 _insert(db, lease)
-        return Granted(token, leases, ruling.fresh(self._told))
+        return Granted(token, leases, ruling.is_fresh(self._known_tokens))
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         def work(db: sqlite3.Connection) -> list[str]:
-            mine = {lease.resource: lease for lease in self._ours(db, resources) if lease.token == token}
+            mine = {lease.resource: lease for lease in self._own_leases(db, resources) if lease.token == token}
             for lease in mine.values():
                 _delete(db, lease)
             return [str(resource) for resource in sorted(resources - mine.keys())]
 
         lost = await self._write(work, wait_s(CALL_S))
         for resource in resources:
-            if self._told.get(resource) == token:
-                del self._told[resource]
+            if self._known_tokens.get(resource) == token:
+                del self._known_tokens[resource]
         if lost:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
 
@@ -192,7 +198,7 @@ class SqliteStore(Retires, CanBeFull):
 
     async def fences(self) -> Mapping[tuple[str, str], str]:
         def work(db: sqlite3.Connection) -> Mapping[tuple[str, str], str]:
-            present = self._witness(db).present.values()
+            present = self._liveness(db).present.values()
             rows = db.execute("select node, boot_id, at from fenced").fetchall()
             renewing = {(holder.node, holder.boot_id) for holder in present}
             return {(n, b): at.replace(" ", "T") + "Z" for n, b, at in rows if (n, b) not in renewing}
@@ -216,14 +222,14 @@ class SqliteStore(Retires, CanBeFull):
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         def work(db: sqlite3.Connection) -> None:
             holders = [held.lease.holder for held in self._held(db)]
-            check_fence(self._witness(db), holders, self.holder, node, boot_id, force=force)
+            check_fence(self._liveness(db), holders, self.holder, node, boot_id, force=force)
             db.execute("insert or ignore into fenced values (?, ?, ?, datetime())", (node, boot_id, by))
             db.execute("delete from node where node = ? and boot_id = ?", (node, boot_id))
 
         await self._write(work)
 
     async def retire(self, node: str) -> None:
-        """See Retires."""
+        """Delete the entry and the leases of a node."""
 
         def work(db: sqlite3.Connection) -> None:
             for lease in check_retire(node, self.holder, self._nodes(db), self._held(db)):
@@ -247,7 +253,7 @@ class SqliteStore(Retires, CanBeFull):
         def work(db: sqlite3.Connection) -> tuple[Lease, ...]:
             me = self.holder
             mine = [h.lease for h in self._held(db) if h.lease.holder.node == me.node]
-            old = tuple(lease for lease in mine if not self._same_boot(lease.holder))
+            old = tuple(lease for lease in mine if not self._is_own_boot(lease.holder))
             for lease in old:
                 _delete(db, lease)
             db.execute("delete from fenced where node = ? and boot_id <> ?", (me.node, me.boot_id))
@@ -256,28 +262,31 @@ class SqliteStore(Retires, CanBeFull):
         return await self._write(work)
 
     def _held(self, db: sqlite3.Connection, lun: str | None = None) -> list[HeldLease]:
-        witness = self._witness(db)
+        liveness = self._liveness(db)
         leases = _select(db) if lun is None else _select(db, "where lun = ?", lun)
-        return [replace(witness.held(lease), namesake="") for lease in leases]
+        return [replace(liveness.with_liveness(lease), namesake="") for lease in leases]
 
-    def _ours(self, db: sqlite3.Connection, resources: Iterable[ResourceId]) -> list[Lease]:
-        """This boot's leases of these resources."""
+    def _own_leases(self, db: sqlite3.Connection, resources: Iterable[ResourceId]) -> list[Lease]:
+        """Return this boot's leases of these resources."""
         where = "where lun = ? and path = ? and node = ? and boot_id = ?"
         me = self.holder
         return [lease for r in resources for lease in _select(db, where, r.lun, "/".join(r.path), me.node, me.boot_id)]
 
-    def _witness(self, db: sqlite3.Connection) -> Witness:
-        """Alive is what runs in the present boot of this machine; nothing can be known of anybody else."""
+    def _liveness(self, db: sqlite3.Connection) -> NodeLiveness:
+        """Return the liveness: only what runs in this machine's present boot is live.
+
+        Nothing can be known of anybody else.
+        """
         rows = db.execute("select node, boot_id, session from node").fetchall()
         present = {row[0]: Holder(*row) for row in rows if row[1] == self.holder.boot_id}
         fenced = {(row[0], row[1]) for row in db.execute("select node, boot_id from fenced").fetchall()}
-        return Witness({**present, self.holder.node: self.holder}, fenced)
+        return NodeLiveness({**present, self.holder.node: self.holder}, fenced)
 
     def _register(self, db: sqlite3.Connection) -> None:
         me = self.holder
         db.execute("insert or replace into node values (?, ?, ?, '', '[]')", (me.node, me.boot_id, me.session))
 
-    def _same_boot(self, other: Holder) -> bool:
+    def _is_own_boot(self, other: Holder) -> bool:
         return other.node == self.holder.node and other.boot_id == self.holder.boot_id
 
     async def _write(self, work: Callable[[sqlite3.Connection], T], budget_s: float = CALL_S) -> T:
@@ -294,13 +303,13 @@ class SqliteStore(Retires, CanBeFull):
             if db is None:
                 raise StoreUnavailable(f"the lease database {self.path} is not open", hint=Hint.DOCTOR)
             if left <= 0:
-                raise self._late(budget_s)
+                raise self._timeout_error(budget_s)
             try:
                 db.execute(f"pragma busy_timeout = {int(left * 900)}")
                 db.execute(begin)
                 result = work(db)
                 if time.monotonic() >= end:
-                    raise self._late(budget_s)
+                    raise self._timeout_error(budget_s)
                 db.execute("commit")
                 return result
             finally:
@@ -315,11 +324,11 @@ class SqliteStore(Retires, CanBeFull):
             async with asyncio.timeout(budget_s):
                 return await running
         except TimeoutError:
-            raise self._late(budget_s) from None
+            raise self._timeout_error(budget_s) from None
         except (sqlite3.Error, OSError, ValueError, TypeError, RuntimeError) as error:
             raise self._unavailable(error) from error
 
-    def _late(self, budget_s: float) -> StoreUnavailable:
+    def _timeout_error(self, budget_s: float) -> StoreUnavailable:
         return StoreUnavailable(
             f"the lease store did not answer: {self.path} took longer than {budget_s:.1f} s",
             hint="look for disk errors in the kernel log",
@@ -327,9 +336,9 @@ class SqliteStore(Retires, CanBeFull):
 
     def _unavailable(self, error: Exception) -> StoreUnavailable:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        sentence, hint = TROUBLE.get(code, (f"cannot be used: {error}", Hint.DOCTOR))
+        sentence, hint = ERROR_MESSAGES.get(code, (f"cannot be used: {error}", Hint.DOCTOR))
         if isinstance(error, OSError):
-            sentence, hint = f"cannot be opened: {error.strerror}", TROUBLE[sqlite3.SQLITE_CANTOPEN][1]
+            sentence, hint = f"cannot be opened: {error.strerror}", ERROR_MESSAGES[sqlite3.SQLITE_CANTOPEN][1]
         self._was_full |= code == sqlite3.SQLITE_FULL
         kind = StoreFull if code == sqlite3.SQLITE_FULL else StoreUnavailable
         return kind(f"the lease database {self.path} {sentence}", hint=hint)
@@ -349,7 +358,7 @@ class SqliteStore(Retires, CanBeFull):
             db.execute("pragma journal_mode = wal")
             db.execute("pragma synchronous = full")
             if db.execute("pragma quick_check(1)").fetchone() != ("ok",):
-                sentence, hint = TROUBLE[sqlite3.SQLITE_CORRUPT]
+                sentence, hint = ERROR_MESSAGES[sqlite3.SQLITE_CORRUPT]
                 raise StoreUnavailable(f"the lease database {self.path} {sentence}", hint=hint)
             db.executescript(SCHEMA)
         except BaseException:
@@ -363,7 +372,7 @@ class SqliteStore(Retires, CanBeFull):
             self._db = None
 
 
-def _use_room(db: sqlite3.Connection) -> None:
+def _probe_space(db: sqlite3.Connection) -> None:
     """Write more pages than a lease needs, and leave them free."""
     row = db.execute("insert into counter values (randomblob(32768))").lastrowid
     db.execute("delete from counter where rowid = ?", (row,))
@@ -371,11 +380,14 @@ def _use_room(db: sqlite3.Connection) -> None:
 
 def _select(db: sqlite3.Connection, where: str = "", *values: str) -> list[Lease]:
     columns = "lun, path, node, boot_id, session, mode, token, since, guarantee, facts"
-    return [_lease(row) for row in db.execute(f"select {columns} from lease {where} order by lun, path, node", values)]
+    return [
+        _lease_from_row(row)
+        for row in db.execute(f"select {columns} from lease {where} order by lun, path, node", values)
+    ]
 
 
-def _lease(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Lease:
-    """Raises ValueError, TypeError for a row that this version did not write."""
+def _lease_from_row(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Lease:
+    """Decode a row. Raises ValueError, TypeError for one that this version did not write."""
     lun, path, node, boot_id, session, mode, token, since, guarantee, facts = row
     lease = Lease(
         ResourceId(lun, tuple(path.split("/")) if path else ()),
@@ -386,21 +398,21 @@ def _lease(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Leas
         Guarantee(guarantee),
         dict(json.loads(facts)),
     )
-    return terms.out_of_facts(lease)
+    return terms.terms_from_facts(lease)
 
 
 def _insert(db: sqlite3.Connection, lease: Lease) -> None:
-    who, what = lease.holder, lease.resource
+    holder, resource = lease.holder, lease.resource
     values = (
-        what.lun,
-        "/".join(what.path),
-        who.node,
-        who.boot_id,
-        who.session,
+        resource.lun,
+        "/".join(resource.path),
+        holder.node,
+        holder.boot_id,
+        holder.session,
         lease.mode.value,
         lease.token,
     )
-    facts = json.dumps(terms.among_facts(lease))
+    facts = json.dumps(terms.facts_with_terms(lease))
     db.execute(
         "insert or replace into lease values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         (*values, lease.since, lease.guarantee.value, facts),

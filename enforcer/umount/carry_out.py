@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Carries a plan out, step by step, and takes everything back if a step fails.
+"""Executes a plan step by step, and undoes everything if a step fails.
 
 Commands run in a session of their own, so that Ctrl-C on the terminal does not reach them. One that takes too long is
 left alone: nothing is ever killed here.
@@ -14,25 +14,28 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from enforcer.linux.processes.run import TimeoutExpired, run_unkilled
+from enforcer.linux.processes.run import TimeoutExpired, run_without_kill
 from enforcer.linux.processes.trusted_programs import PREPARING
 from enforcer.storage import mounts
 from enforcer.storage.mounts import Mount
-from enforcer.umount.kept import Kept
-from enforcer.umount.plan import Command, Plan, Step, Until, shown
+from enforcer.umount.kept import SavedMount
+from enforcer.umount.plan import Command, DoneCondition, UmountPlan, UmountStep, shown
 from enforcer.umount.users import managers
 from enforcer.umount.users.lookup import look_up
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import from_bytes
 
-_PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
+_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 _POLL_S = 0.3
-_SAID = 2048  # bytes of what a command says
+_MAX_OUTPUT_BYTES = 2048  # bytes of what a command says
 
 
 @dataclass(slots=True)
-class Outcome:
-    """``why`` is empty if the filesystem is unmounted. All texts are escaped."""
+class UmountOutcome:
+    """The result of an umount.
+
+    ``why`` is empty if the filesystem is unmounted. All texts are escaped.
+    """
 
     why: str = ""
     users: tuple[str, ...] = ()  # who was in the way when an umount failed
@@ -40,106 +43,125 @@ class Outcome:
     left: list[str] = field(default_factory=list)  # commands that would take back what is still stopped
 
 
-class Failed(Exception):
-    """A step did not do what it should; one clause."""
+class UmountStepFailed(Exception):
+    """A step has failed. The message is one clause."""
 
 
-class Hangs(Failed):
-    """It may still be done later, so nothing may be started again now."""
+class UmountStepHangs(UmountStepFailed):
+    """A step has timed out and may still complete, so nothing may be restarted now."""
 
 
-class Run:
-    """``tell`` hears of each command; ``ended`` says that no further step is wanted; ``who``: is in the way now.
+class PlanExecutor:
+    """Executes the steps of a plan, and can undo them.
 
-    ``least_s``: each step has at least so many seconds, however short its own limit is.
+    ``report`` receives each command. ``is_interrupted`` is true when no further step is wanted. ``find_blockers`` lists
+    the present blockers. Each step gets at least ``min_timeout_s`` seconds, however short its own limit is.
     """
 
     def __init__(
         self,
-        tell: Callable[[str], None],
-        ended: Callable[[], bool],
-        who: Callable[[], tuple[str, ...]],
-        least_s: float = 0.0,
+        report: Callable[[str], None],
+        is_interrupted: Callable[[], bool],
+        find_blockers: Callable[[], tuple[str, ...]],
+        min_timeout_s: float = 0.0,
     ) -> None:
-        self._tell, self._ended, self._who, self._least_s = tell, ended, who, least_s
-        self._done: list[tuple[Step, Kept | None]] = []
+        self._report, self._is_interrupted, self._find_blockers, self._min_timeout_s = (
+            report,
+            is_interrupted,
+            find_blockers,
+            min_timeout_s,
+        )
+        self._done: list[tuple[UmountStep, SavedMount | None]] = []
 
-    def carry_out(self, plan: Plan) -> Outcome:
-        """All steps, or none of them in the end."""
-        outcome = self._go(plan, plan.steps)
-        self.let_go()
+    def carry_out(self, plan: UmountPlan) -> UmountOutcome:
+        """Execute all steps, or undo them if one fails."""
+        outcome = self._run_steps(plan, plan.steps)
+        self.release()
         return outcome
 
-    def clear_way(self, plan: Plan, top: int) -> Outcome:
-        """All but the last umount, that of the mount ``top``, which somebody else does. Then :meth:`let_go`, or
-        :meth:`take_back`.
+    def stop_blockers(self, plan: UmountPlan, top: int) -> UmountOutcome:
+        """Execute all steps but the umount of the mount ``top``, which the caller of umount(2) does.
 
-        He has called umount(2) already, so the mount is in use as long as he waits. Whoever else is to unmount it, such
-        as Pacemaker, can only end when he does.
+        Call :meth:`release` or :meth:`undo` afterwards. That caller already waits in umount(2), so the mount is in use
+        meanwhile. Whoever else is to unmount it, such as Pacemaker, can only finish when the caller does.
         """
-        return self._go(replace(plan, mounts=()), tuple(step for step in plan.steps if step.mount != top))
+        return self._run_steps(replace(plan, mounts=()), tuple(step for step in plan.steps if step.mount != top))
 
-    def let_go(self) -> None:
-        """Nothing will be taken back."""
+    def release(self) -> None:
+        """Release the saved mounts, when nothing will be undone."""
         for _, kept in self._done:
             if kept is not None:
-                kept.let_go()
+                kept.release()
 
-    def take_back(self) -> Outcome:
-        """In reverse. What fails is said, and the rest is taken back all the same."""
-        outcome = Outcome()
-        self._take_back(outcome)
+    def undo(self) -> UmountOutcome:
+        """Undo the steps in reverse order.
+
+        A failure is reported, and the rest is still undone.
+        """
+        outcome = UmountOutcome()
+        self._undo(outcome)
         return outcome
 
-    def _go(self, plan: Plan, steps: Sequence[Step]) -> Outcome:
-        outcome, step = Outcome(), plan.steps[0]
+    def _run_steps(self, plan: UmountPlan, steps: Sequence[UmountStep]) -> UmountOutcome:
+        outcome, step = UmountOutcome(), plan.steps[0]
         try:
             for step in steps:
-                if self._ended():
-                    raise Failed("it was interrupted")
+                if self._is_interrupted():
+                    raise UmountStepFailed("it was interrupted")
                 if step.mount:
                     self._umount(step, keep=step is not plan.steps[-1])
                 elif step.waits and steps is not plan.steps:
-                    self._until_unused(step.within_s)
+                    self._wait_until_unused(step.within_s)
                 else:
                     self._done.append((step, None))  # a stop that fails may have stopped a part
                     self._stop(step)
-            if left := [mount.shown_target for number in plan.mounts if (mount := mounted(number))]:
-                raise Failed(f"{left[0]} is still mounted")
-        except Hangs as error:
+            if left := [mount.shown_target for number in plan.mounts if (mount := find_mount(number))]:
+                raise UmountStepFailed(f"{left[0]} is still mounted")
+        except UmountStepHangs as error:
             outcome.why = str(error)
             outcome.left = [shown(command) for step, _ in reversed(self._done) for command in step.undo]
         except Exception as error:  # whatever it is, nothing may stay stopped for it
             outcome.why = str(error) or type(error).__name__
             if step is plan.steps[-1] or step.mount:
                 with contextlib.suppress(Exception):
-                    outcome.users = self._who()
-            self._take_back(outcome)
+                    outcome.users = self._find_blockers()
+            self._undo(outcome)
         else:
             outcome.left = [shown(command) for step, _ in reversed(self._done) for command in step.undo]
         return outcome
 
-    def _stop(self, step: Step) -> None:
-        """Ctrl-C does not end the wait: only a machine that is off can be started again. Raises Failed."""
-        within_s = max(step.within_s, self._least_s)
+    def _stop(self, step: UmountStep) -> None:
+        """Run a stop command, and wait for its effect.
+
+        Ctrl-C does not end the wait: only a machine that is off can be started again. Raises UmountStepFailed.
+        """
+        within_s = max(step.within_s, self._min_timeout_s)
         end_s = time.monotonic() + within_s
         self._command(step.command, within_s)
-        while step.until and not _holds(step.until, within_s):
+        while step.until and not _is_met(step.until, within_s):
             if time.monotonic() > end_s:
-                raise Failed(f"{shown(step.command)} has had no effect within {within_s:g} s, but may have later")
+                raise UmountStepFailed(
+                    f"{shown(step.command)} has had no effect within {within_s:g} s, but may have later"
+                )
             time.sleep(_POLL_S)
 
-    def _until_unused(self, within_s: float) -> None:
-        """Raises Failed."""
+    def _wait_until_unused(self, within_s: float) -> None:
+        """Wait until no blocker is left.
+
+        Raises UmountStepFailed.
+        """
         end_s = time.monotonic() + within_s
-        while users := self._who():
-            if self._ended() or time.monotonic() > end_s:
-                raise Failed(f"{users[0]} does not end")
+        while users := self._find_blockers():
+            if self._is_interrupted() or time.monotonic() > end_s:
+                raise UmountStepFailed(f"{users[0]} does not end")
             time.sleep(_POLL_S)
 
-    def _umount(self, step: Step, *, keep: bool) -> None:
-        """Raises Failed."""
-        mount = mounted(step.mount)
+    def _umount(self, step: UmountStep, *, keep: bool) -> None:
+        """Unmount one mount, and with ``keep`` save it for an undo.
+
+        Raises UmountStepFailed.
+        """
+        mount = find_mount(step.mount)
         if mount is None:
             return  # who was stopped had it mounted, and has unmounted it
         try:
@@ -147,73 +169,86 @@ class Run:
         except BlockingIOError:
             on_top = step.mount  # it lies behind a server that would have to be asked
         except OSError as error:
-            raise Failed(f"{mount.shown_target}: {error.strerror}") from None
+            raise UmountStepFailed(f"{mount.shown_target}: {error.strerror}") from None
         if on_top != step.mount:
-            raise Failed(f"{mount.shown_target} is hidden below another mount")
+            raise UmountStepFailed(f"{mount.shown_target} is hidden below another mount")
         try:
-            kept = Kept(mount.target) if keep else None
+            kept = SavedMount(mount.target) if keep else None
         except OSError as error:
-            raise Failed(f"{mount.shown_target} could not be mounted again as it is: {error.strerror}") from None
+            raise UmountStepFailed(
+                f"{mount.shown_target} could not be mounted again as it is: {error.strerror}"
+            ) from None
         try:
             self._command(step.command, step.within_s)
-        except Failed as error:
-            if mounted(step.mount) is not None:
+        except UmountStepFailed as error:
+            if find_mount(step.mount) is not None:
                 if kept is not None:
-                    kept.let_go()
+                    kept.release()
                 raise
-            self._tell(f"{mount.shown_target} is unmounted, although {error}")
+            self._report(f"{mount.shown_target} is unmounted, although {error}")
         self._done.append((step, kept))
 
     def _command(self, command: Command, within_s: float) -> None:
-        """Raises Failed."""
-        self._tell(shown(command))
+        """Report a command, and run it.
+
+        Raises UmountStepFailed.
+        """
+        self._report(shown(command))
         run_command(command, within_s)
 
-    def _take_back(self, outcome: Outcome) -> None:
-        """In reverse. What fails is said, and the rest is taken back all the same."""
+    def _undo(self, outcome: UmountOutcome) -> None:
+        """Undo the steps in reverse order.
+
+        A failure is reported, and the rest is still undone.
+        """
         for step, kept in reversed(self._done):
             if kept is not None:
                 try:
-                    kept.put_back()
+                    kept.restore()
                     outcome.undone.append(f"{step.command[-1]!a} is mounted again")
                 except OSError as error:
                     outcome.left.append(f"mount {shown(step.command[-1:])} # {error.strerror}")
             for command in step.undo:
                 try:
-                    self._command(command, max(step.within_s, self._least_s))
+                    self._command(command, max(step.within_s, self._min_timeout_s))
                     outcome.undone.append(shown(command))
-                except (Failed, OSError) as error:
-                    self._tell(str(error))
+                except (UmountStepFailed, OSError) as error:
+                    self._report(str(error))
                     outcome.left.append(shown(command))
 
 
 def run_command(command: Command, within_s: float) -> None:
-    """Raises Failed."""
+    """Run a command, without ever killing it.
+
+    Raises UmountStepFailed.
+    """
     try:
-        code, said = run_unkilled(command, within_s, env={"PATH": _PLACES, "LC_ALL": "C", PREPARING: "1"}, keep=_SAID)
+        code, output = run_without_kill(
+            command, within_s, env={"PATH": _PATH, "LC_ALL": "C", PREPARING: "1"}, keep=_MAX_OUTPUT_BYTES
+        )
     except TimeoutExpired:
-        kind = Hangs if command[0] == "umount" else Failed
+        kind = UmountStepHangs if command[0] == "umount" else UmountStepFailed
         raise kind(f"{shown(command)} does not end within {within_s:g} s") from None
     except OSError as error:
-        raise Failed(f"{command[0]}: {error.strerror}") from None
+        raise UmountStepFailed(f"{command[0]}: {error.strerror}") from None
     if code:
-        text = from_bytes(said.strip().replace(b"\n", b"; "))
-        raise Failed(f"{shown(command)} fails: {text or f'exit code {code}'}")
+        text = from_bytes(output.strip().replace(b"\n", b"; "))
+        raise UmountStepFailed(f"{shown(command)} fails: {text or f'exit code {code}'}")
 
 
-def _holds(until: Until, within_s: float) -> bool:
+def _is_met(until: DoneCondition, within_s: float) -> bool:
     try:
-        return from_bytes(managers.output(until.command, within_s).strip()) == until.says
+        return from_bytes(managers.output(until.command, within_s).strip()) == until.output
     except EnforcerError:  # Ctrl-C reaches this command, too
         return False
 
 
-def mounted(number: int) -> Mount | None:
-    """A mount of this namespace by its id."""
+def find_mount(number: int) -> Mount | None:
+    """Find a mount of this namespace by its id."""
     table = mounts.read(Path("/proc/self/mountinfo"))
     return next((mount for mount in table if mount.id == number), None)
 
 
 def leave_directory() -> None:
-    """This process itself must not be in the way."""
+    """Change to the root directory, so that this process does not block the umount."""
     os.chdir("/")

@@ -16,11 +16,11 @@ from pathlib import Path
 
 from enforcer.storage.mounts import Mount
 from enforcer.umount import planner
-from enforcer.umount.carry_out import Run, leave_directory, mounted
-from enforcer.umount.planner import Scene, Wish
+from enforcer.umount.carry_out import PlanExecutor, find_mount, leave_directory
+from enforcer.umount.planner import MountSnapshot, UmountOptions
 from enforcer.umount.users.answer import pids_of
 from enforcer.umount.users.namespaces import read_all
-from enforcer.umount.users.subject import Mounts
+from enforcer.umount.users.subject import NamespaceMounts
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import to_json
 
@@ -30,7 +30,7 @@ _POLL_S = 0.1
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code."""
+    """Report or stop the blockers of one mount, and return the exit code."""
     parser = ArgumentParser(description=__doc__)
     parser.add_argument("mount", type=int, help="its id in mountinfo")
     parser.add_argument("caller", type=int, help="the task that waits in umount(2)")
@@ -43,60 +43,66 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if mount is None:
         return 0  # it is gone
     if options.what == "report":
-        _say(in_the_way=planner.who((mount,), scene))
+        _send_result(blockers=planner.find_blockers((mount,), scene))
         return 0
-    _clear(mount, scene, Wish(options.within_s, options.what == "migrate"))
+    _stop_blockers(mount, scene, UmountOptions(options.within_s, options.what == "migrate"))
     return 0
 
 
-def _scene(caller: int) -> Scene:
+def _scene(caller: int) -> MountSnapshot:
     proc = Path("/proc")
     pids = pids_of(proc)
-    return Scene(Mounts(read_all(proc, pids)), pids, caller=str(caller))
+    return MountSnapshot(NamespaceMounts(read_all(proc, pids)), pids, caller=str(caller))
 
 
-def _clear(mount: Mount, scene: Scene, wish: Wish) -> None:
+def _stop_blockers(mount: Mount, scene: MountSnapshot, wish: UmountOptions) -> None:
     end_s = time.monotonic() + wish.within_s
     try:
         plan = planner.make((mount,), scene, wish)
     except EnforcerError as error:
-        _say(why=str(error))
+        _send_result(why=str(error))
         return
-    if plan.in_the_way:
-        _say(in_the_way=plan.in_the_way)
+    if plan.blockers:
+        _send_result(blockers=plan.blockers)
         return
-    run = Run(
+    run = PlanExecutor(
         lambda _: None,
         lambda: time.monotonic() > end_s,
-        lambda: planner.who((mount,), _scene(int(scene.caller))),
+        lambda: planner.find_blockers((mount,), _scene(int(scene.caller))),
         _STEP_S,
     )
-    outcome = run.clear_way(plan, mount.id)
-    _say(in_the_way=outcome.users, why=outcome.why, left=outcome.left)
+    outcome = run.stop_blockers(plan, mount.id)
+    _send_result(blockers=outcome.users, why=outcome.why, left=outcome.left)
     if not outcome.why and not _is_unmounted(sys.stdin.readline().strip(), mount.id):
-        outcome = run.take_back()
-        _say(left=outcome.left)
+        outcome = run.undo()
+        _send_result(left=outcome.left)
     elif not outcome.why:
         outcome.left.clear()
-    run.let_go()
+    run.release()
     for command in outcome.left:  # the caller may be gone; this goes to the daemon's journal
         print(f"{mount.shown_target} is not unmounted, and this is still to be done: {command}", file=sys.stderr)
 
 
-def _is_unmounted(said: str, mount: int) -> bool:
-    """If the daemon is gone, the caller goes on at once. Then only the mount itself can tell what came of it."""
+def _is_unmounted(answer: str, mount: int) -> bool:
+    """Return True if the caller's umount has succeeded.
+
+    If the daemon is gone, the caller goes on at once. Then only the mount table shows the result.
+    """
     end_s = time.monotonic() + _UMOUNT_S
-    while not said and mounted(mount) is not None:
+    while not answer and find_mount(mount) is not None:
         if time.monotonic() > end_s:
             return False
         time.sleep(_POLL_S)
-    return said in ("", "unmounted")
+    return answer in ("", "unmounted")
 
 
-def _say(*, in_the_way: Sequence[str] = (), why: str = "", left: Sequence[str] = ()) -> None:
-    """``left``: commands that start again what is stopped."""
+def _send_result(*, blockers: Sequence[str] = (), why: str = "", left: Sequence[str] = ()) -> None:
+    """Print the result for the daemon.
+
+    ``left`` are the commands that restart what is stopped.
+    """
     with contextlib.suppress(BrokenPipeError):  # the daemon is gone, and what was stopped must still be started again
-        print(to_json({"in_the_way": list(in_the_way), "why": why, "left": list(left)}), flush=True)
+        print(to_json({"in_the_way": list(blockers), "why": why, "left": list(left)}), flush=True)
 
 
 if __name__ == "__main__":

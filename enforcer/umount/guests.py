@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Virtual machines of libvirt and containers of Podman: who they are, and how their manager stops them.
+"""Identifies libvirt's virtual machines and Podman's containers, and the commands that stop them.
 
 A cgroup only says whom to ask. What is stopped is what the manager itself knows by the same id. The words are those of
 virsh(1) and podman-container-inspect(1).
@@ -14,11 +14,11 @@ import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from enforcer.umount.plan import Command, Step, Until
+from enforcer.umount.plan import Command, DoneCondition, UmountStep
 from enforcer.umount.users import managers, owners
 from enforcer.umount.users.lookup import read
 from enforcer.umount.users.managers import Ask
-from enforcer.umount.users.owners import Kind, Owner
+from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
@@ -26,20 +26,20 @@ _VIRSH = ("virsh", "--connect=qemu:///system")
 _UUID = re.compile(rb"\0-uuid\0([0-9a-f-]{36})\0")
 _PODMAN = re.compile(rb"/libpod-(?:conmon-|payload-)?([0-9a-f]{64})")
 _PACEMAKER = ("pacemaker.service", "pacemaker_remote.service")
-_WITHIN_S = 30.0  # for each question
-_FOR_GOOD = "it could not be started again"
+_TIMEOUT_S = 30.0  # for each question
+_NO_RESTART = "it could not be started again"
 
 
 @dataclass(frozen=True, slots=True)
 class Guest:
     """A virtual machine or a container, as its manager knows it."""
 
-    kind: Kind
+    kind: OwnerKind
     name: str  # not escaped
     stop: Command
     start: Command
-    until: Until | None = None
-    trouble: str = ""  # why its manager cannot stop it and start it again
+    until: DoneCondition | None = None
+    problem: str = ""  # why its manager cannot stop it and start it again
     unit: str = ""  # the service that its conmon is in: it has started the container, and may or may not run it
     conmon: int = 0  # process id
     label: str = ""  # the service that it names as its own; an image can hand that down
@@ -48,13 +48,13 @@ class Guest:
     def __str__(self) -> str:
         return str(Owner(self.kind, for_terminal(self.name)))
 
-    def step(self, within_s: float) -> Step:
+    def step(self, within_s: float) -> UmountStep:
         """The step that stops it."""
-        return Step(self.stop, within_s, (f"{self} uses it",), (self.start,), until=self.until)
+        return UmountStep(self.stop, within_s, (f"{self} uses it",), (self.start,), until=self.until)
 
 
 def _ask(words: Command) -> bytes:
-    return managers.output(words, _WITHIN_S)
+    return managers.output(words, _TIMEOUT_S)
 
 
 def find(owner: Owner, process: Path, ask: Ask = _ask) -> Guest | None:
@@ -65,12 +65,12 @@ def find(owner: Owner, process: Path, ask: Ask = _ask) -> Guest | None:
     if owner.user >= 0:  # users can give their cgroups any name, also that of a container of root
         return None
     try:
-        if owner.kind is Kind.VIRTUAL_MACHINE and (found := _UUID.search(read(f"{process}/cmdline"))):
+        if owner.kind is OwnerKind.VIRTUAL_MACHINE and (found := _UUID.search(read(f"{process}/cmdline"))):
             return _domain(found[1].decode(), ask)
-        if owner.kind is Kind.CONTAINER and (found := _PODMAN.search(read(f"{process}/cgroup"))):
+        if owner.kind is OwnerKind.CONTAINER and (found := _PODMAN.search(read(f"{process}/cgroup"))):
             number = found[1].decode()
             return _container(number, process.parent, ask) if number.startswith(owner.name) else None
-        if owner.kind is Kind.UNIT and (found := _PODMAN.search(read(f"{process}/cgroup"))):  # Quadlet
+        if owner.kind is OwnerKind.UNIT and (found := _PODMAN.search(read(f"{process}/cgroup"))):  # Quadlet
             with contextlib.suppress(EnforcerError):  # the service may run the Podman of another user
                 guest = _container(found[1].decode(), process.parent, ask)
                 return replace(guest, label=guest.unit) if guest.unit == owner.name else None
@@ -79,8 +79,11 @@ def find(owner: Owner, process: Path, ask: Ask = _ask) -> Guest | None:
     return None
 
 
-def is_served(guest: Guest, main_pid: str, proc: Path) -> bool:
-    """True if it is what ``guest.unit`` is there for, whose main process this is. cron only starts containers."""
+def is_run_by_unit(guest: Guest, main_pid: str, proc: Path) -> bool:
+    """Return True if ``guest.unit``, whose main process is ``main_pid``, exists to run this guest.
+
+    cron only starts containers.
+    """
     if guest.label == guest.unit or main_pid == str(guest.conmon):
         return True
     try:
@@ -92,24 +95,27 @@ def is_served(guest: Guest, main_pid: str, proc: Path) -> bool:
 
 def _unit_of(process: Path) -> str:
     try:
-        whose = owners.owner(read(f"{process}/cgroup"), b"")
+        found_owner = owners.owner(read(f"{process}/cgroup"), b"")
     except OSError:
         return ""
-    return whose.name if whose.kind is Kind.UNIT else ""
+    return found_owner.name if found_owner.kind is OwnerKind.UNIT else ""
 
 
 def _domain(uuid: str, ask: Ask) -> Guest:
-    """Commands name it by its UUID: virsh would take the name ``7`` for the number of another domain."""
+    """Describe a domain of libvirt.
+
+    Commands name it by its UUID: virsh would take the name ``7`` for the number of another domain.
+    """
     lines = (line.partition(":") for line in os.fsdecode(ask((*_VIRSH, "dominfo", uuid))).split("\n"))
     facts = {key: value.strip() for key, _, value in lines}
-    trouble = ""
+    problem = ""
     if facts.get("Persistent") != "yes":
-        trouble = f"{_FOR_GOOD} (it is transient)"
+        problem = f"{_NO_RESTART} (it is transient)"
     elif facts.get("State") != "running":
-        trouble = f"it is {for_terminal(facts.get('State', 'not running'))}"
-    off = Until((*_VIRSH, "domstate", uuid), "shut off")
+        problem = f"it is {for_terminal(facts.get('State', 'not running'))}"
+    off = DoneCondition((*_VIRSH, "domstate", uuid), "shut off")
     stop, start = ((*_VIRSH, verb, uuid) for verb in ("shutdown", "start"))
-    return Guest(Kind.VIRTUAL_MACHINE, facts.get("Name", uuid), stop, start, off, trouble)
+    return Guest(OwnerKind.VIRTUAL_MACHINE, facts.get("Name", uuid), stop, start, off, problem)
 
 
 def _container(number: str, proc: Path, ask: Ask) -> Guest:
@@ -122,14 +128,14 @@ def _container(number: str, proc: Path, ask: Ask) -> Guest:
         removed = facts["HostConfig"]["AutoRemove"]
     except (ValueError, KeyError, TypeError, AttributeError):
         raise EnforcerError("cannot read podman's description of it") from None
-    trouble, unit = "", _unit_of(proc / str(conmon))
+    problem, unit = "", _unit_of(proc / str(conmon))
     if unit in _PACEMAKER:
-        trouble = "Pacemaker has started it, and its resource is not known"
+        problem = "Pacemaker has started it, and its resource is not known"
     elif removed:
-        trouble = f"{_FOR_GOOD} (--rm)"
+        problem = f"{_NO_RESTART} (--rm)"
     elif facts.get("IsInfra"):
-        trouble = "its whole pod would stop"
+        problem = "its whole pod would stop"
     elif state != "running":
-        trouble = f"it is {for_terminal(state)}"
+        problem = f"it is {for_terminal(state)}"
     stop, start = (("podman", verb, number) for verb in ("stop", "start"))
-    return Guest(Kind.CONTAINER, name, stop, start, None, trouble, unit, conmon, label, volumes)
+    return Guest(OwnerKind.CONTAINER, name, stop, start, None, problem, unit, conmon, label, volumes)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A mount that can be put back as it was, with all its options.
+"""A saved copy of a mount, which can be restored with all its options.
 
 open_tree(2) with OPEN_TREE_CLONE gives a copy of the mount that is attached nowhere, and move_mount(2) attaches it
 (fs/namespace.c, since Linux 5.2). The filesystem lives on meanwhile; the one above it can be unmounted.
@@ -16,26 +16,35 @@ _CLONE, _FROM_EMPTY_PATH, _NO_AUTOMOUNT, _NOFOLLOW = 0x1, 0x4, 0x800, 0x100
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class Kept:
-    """Holds one mount until it is put back or let go."""
+class SavedMount:
+    """Holds one mount until it is restored or released."""
 
     def __init__(self, path: bytes) -> None:
-        """Raises OSError."""
+        """Clone the mount at a path.
+
+        Raises OSError.
+        """
         self._path = path
         self._fd = _libc.syscall(_OPEN_TREE, _AT_FDCWD, path, _CLONE | os.O_CLOEXEC | _NO_AUTOMOUNT | _NOFOLLOW)
         if self._fd < 0:
             raise _error(path)
 
-    def put_back(self) -> None:
-        """Raises OSError."""
+    def restore(self) -> None:
+        """Attach the mount at its old path again.
+
+        Raises OSError.
+        """
         try:
             if _libc.syscall(_MOVE_MOUNT, self._fd, b"", _AT_FDCWD, self._path, _FROM_EMPTY_PATH):
                 raise _error(self._path)
         finally:
-            self.let_go()
+            self.release()
 
-    def let_go(self) -> None:
-        """The filesystem ends here if nobody else has it mounted."""
+    def release(self) -> None:
+        """Drop the copy.
+
+        The filesystem ends here if nobody else has it mounted.
+        """
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1

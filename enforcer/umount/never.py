@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What no plan may stop: process 1, whatever the caller runs in, the cluster manager, the lease store, our daemons."""
+"""The units that no plan may stop.
+
+These are process 1, whatever the caller runs in, the cluster manager, the lease store, and our daemons.
+"""
 
 from __future__ import annotations
 
@@ -29,23 +32,25 @@ _TYPES = r"(?:@.*)?\.(?:service|socket|timer|path)"
 _NEEDED = re.compile(rf"(?:{_CLUSTER}|{_NODE}){_TYPES}|init\.scope")
 _HOSTING = re.compile(rf"(?:{_HOSTS}){_TYPES}|(?:machine|qemu|kubepods.*)\.slice|machines\.target")
 #: These serve one filesystem (x-systemd.growfs, quotas) or one LogNamespace=, and systemd ends them with it.
-_OF_ONE = re.compile(r"systemd-(?:(?:growfs|pcrfs|quotacheck|validatefs)@.+\.service|journald(?:-varlink)?@.+\.socket)")
+_PER_FILESYSTEM = re.compile(
+    r"systemd-(?:(?:growfs|pcrfs|quotacheck|validatefs)@.+\.service|journald(?:-varlink)?@.+\.socket)"
+)
 TAKES_GUESTS = "other virtual machines or containers could stop with it"
 
 
 def hosts_guests(unit: str) -> bool:
-    """Tell whether virtual machines or containers could stop with a unit."""
+    """Return True if virtual machines or containers could stop with a unit."""
     return _HOSTING.fullmatch(unit) is not None
 
 
-def why_not(unit: str) -> str:
-    """Say why a unit is never stopped, as the end of a sentence; "" if it may be."""
+def protection_reason(unit: str) -> str:
+    """Return why a unit is never stopped, as the end of a sentence; "" if it may be."""
     if hosts_guests(unit):
         return TAKES_GUESTS
-    return "the node or its cluster needs it" if _NEEDED.fullmatch(unit) and not _OF_ONE.fullmatch(unit) else ""
+    return "the node or its cluster needs it" if _NEEDED.fullmatch(unit) and not _PER_FILESYSTEM.fullmatch(unit) else ""
 
 
-def around_caller(proc: Path = Path("/proc"), caller: str = "self") -> frozenset[Owner]:
+def caller_owners(proc: Path = Path("/proc"), caller: str = "self") -> frozenset[Owner]:
     """The owners of a process, by default of this one, and of all that it descends from."""
     found, pid = set(), caller
     while pid != "0":

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which mounts end with a filesystem, and which filesystems this node cannot do without."""
+"""Finds the mounts that end with a filesystem, and refuses those that the node needs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET, SYSTEM_PATHS
 from enforcer.storage.mounts import Mount
 from enforcer.umount.users.lookup import real_path
-from enforcer.umount.users.subject import Mounts, Subject, devices_of
+from enforcer.umount.users.subject import NamespaceMounts, UseSubject, devices_of
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import from_bytes
 
@@ -20,22 +20,24 @@ _KERNEL = ("/dev", "/proc", "/run", "/sys", "/tmp")
 _OURS = ("/etc/enforcer", "/var/lib/enforcer", str(Path(AUDIT_LOG).parent), str(Path(CONTROL_SOCKET).parent))
 
 
-def of(
-    typed: str, subject: Subject, mounts: Mounts, root: Path = Path("/"), ours: Iterable[str] = ()
+def find(
+    typed: str, subject: UseSubject, mounts: NamespaceMounts, root: Path = Path("/"), ours: Iterable[str] = ()
 ) -> tuple[Mount, ...]:
-    """Where the filesystem is mounted in this namespace. ``subject`` is what was typed. Raises EnforcerError.
+    """Return the mounts of the filesystem in this namespace.
+
+    ``subject`` is what was typed. Raises EnforcerError.
 
     ``ours``: the directories that the settings name.
     """
     if subject.devices:
         on_it = frozenset(mount.dev for mount in mounts.own if subject.devices & set(devices_of(root, mount)))
     else:
-        _is_mount_point(typed, mounts)
+        _require_mount_point(typed, mounts)
         on_it = subject.filesystems
     found = tuple(mount for mount in mounts.own if mount.dev in on_it)
     if not found:
         raise EnforcerError(f"{from_bytes(os.fsencode(typed))} is not mounted here", hint="findmnt lists what is")
-    _can_be_missed(on_it, mounts, ours)
+    _refuse_if_needed(on_it, mounts, ours)
     return found
 
 
@@ -47,15 +49,15 @@ def with_those_below(tops: Iterable[Mount], own: Iterable[Mount]) -> tuple[Mount
     found: dict[int, Mount] = {}
     todo = [(mount, False) for mount in tops]
     while todo:
-        mount, its_turn = todo.pop()
-        if its_turn:
+        mount, is_ready = todo.pop()
+        if is_ready:
             found.setdefault(mount.id, mount)
         elif mount.id not in found:
             todo += [(mount, True), *((each, False) for each in below.get(mount.id, ()) if each.id != mount.id)]
     return tuple(found.values())
 
 
-def _is_mount_point(typed: str, mounts: Mounts) -> None:
+def _require_mount_point(typed: str, mounts: NamespaceMounts) -> None:
     path = os.fsencode(typed)
     try:
         path = real_path(path)
@@ -68,11 +70,11 @@ def _is_mount_point(typed: str, mounts: Mounts) -> None:
         raise EnforcerError(f"{from_bytes(path)} is not a mount point{lies}", hint="name the mount point or the device")
 
 
-def _can_be_missed(filesystems: frozenset[DevNum], mounts: Mounts, ours: Iterable[str]) -> None:
-    """Raises EnforcerError if the node, or this program, needs one of them."""
+def _refuse_if_needed(filesystems: frozenset[DevNum], mounts: NamespaceMounts, ours: Iterable[str]) -> None:
+    """Raise EnforcerError if the node, or this program, needs one of the filesystems."""
     program = (sys.executable, sys.prefix, __file__)
     for path in (*SYSTEM_PATHS, *_KERNEL, *_OURS, *ours, *program):
-        if mounts.where(os.fsencode(path))[0] in filesystems:
+        if mounts.locate(os.fsencode(path))[0] in filesystems:
             raise EnforcerError(
                 f"this filesystem holds {path}, and the node needs that",
                 hint="for a bind mount of one of its directories, use umount",

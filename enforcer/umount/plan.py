@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What will be done, in order, and a digest by which a script confirms it."""
+"""The ordered steps of an umount, and a digest by which a script confirms them."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import hashlib
 from dataclasses import dataclass
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.storage.stack_commands import typed
+from enforcer.storage.stack_commands import format_command
 from enforcer.util.escape import for_terminal, to_json
 
-_SHOWN = 8192  # characters of a command
+_MAX_COMMAND_CHARACTERS = 8192  # characters of a command
 _DIGITS = 16
 _SERVICES = ("systemd:", "service:", "lsb:")  # classes of resources that may be units of systemd
 _SUFFIXES = (".service", ".socket", ".timer", ".path", ".mount")
@@ -19,20 +19,23 @@ Command = tuple[str, ...]
 
 
 def shown(command: Command) -> str:
-    """A command as one would type it."""
-    return for_terminal(typed(command), _SHOWN)
+    """Format a command as one would type it."""
+    return for_terminal(format_command(command), _MAX_COMMAND_CHARACTERS)
 
 
 @dataclass(frozen=True, slots=True)
-class Until:
-    """For a step whose command only asks for something: it is done when this command prints these words."""
+class DoneCondition:
+    """The end condition of a step whose command only requests something.
+
+    The step is done when ``command`` prints ``output``.
+    """
 
     command: Command
-    says: str
+    output: str
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class UmountStep:
     """One command. Bytes that are not UTF-8 are in it as ``os.fsdecode`` has them."""
 
     command: Command
@@ -41,14 +44,17 @@ class Step:
     undo: tuple[Command, ...] = ()
     mount: int = 0  # id of the mount that it ends; 0 if it ends none
     waits: bool = False  # only for what the steps before have begun
-    until: Until | None = None
+    until: DoneCondition | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
-    """What follows the umount, so that another node can have the disks. All texts are escaped."""
+class ReleasePlan:
+    """The steps after the umount that let another node have the disks.
 
-    steps: tuple[Step, ...] = ()
+    All texts are escaped.
+    """
+
+    steps: tuple[UmountStep, ...] = ()
     layers: tuple[str, ...] = ()  # that the steps stop: "the md array /dev/md0"
     keeps: tuple[str, ...] = ()  # a sentence for each reason that a lease will stay
     stopped: frozenset[str] = frozenset()  # the layers, and the names of all devices that go with them
@@ -56,32 +62,38 @@ class Release:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """It can be carried out if nobody is left in the way. All texts are escaped."""
+class UmountPlan:
+    """The plan of one umount.
+
+    It can be executed if it has no blockers. All texts are escaped.
+    """
 
     target: str
-    steps: tuple[Step, ...]
-    in_the_way: tuple[str, ...] = ()  # what no step can end
+    steps: tuple[UmountStep, ...]
+    blockers: tuple[str, ...] = ()  # what no step can end
     notes: tuple[str, ...] = ()
     mounts: tuple[int, ...] = ()  # ids of all that must be gone in the end
-    release: Release | None = None
+    release: ReleasePlan | None = None
 
     @property
-    def all_steps(self) -> tuple[Step, ...]:
-        """Those of the umount, and then those of the release."""
+    def all_steps(self) -> tuple[UmountStep, ...]:
+        """The steps of the umount, and then those of the release."""
         return (*self.steps, *(self.release.steps if self.release else ()))
 
     @property
     def digest(self) -> str:
-        """Another one if anything that will be done has changed. What is only worth knowing does not count."""
+        """A digest that changes with anything that will be done.
+
+        The notes do not count.
+        """
         steps = [[*map(ascii, (s.command, s.undo, s.within_s, s.mount)), *s.affects] for s in self.all_steps]
-        text = to_json([self.target, steps, self.in_the_way, self.mounts])
+        text = to_json([self.target, steps, self.blockers, self.mounts])
         return hashlib.sha256(text.encode()).hexdigest()[:_DIGITS]
 
 
 @dataclass(frozen=True, slots=True)
-class Resource:
-    """Of a cluster: one that runs somewhere, or could."""
+class ClusterResource:
+    """A resource of the cluster, which runs somewhere, or could."""
 
     id: str
     agent: str  # "ocf:heartbeat:Filesystem"
@@ -103,8 +115,8 @@ class Resource:
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
-    """How resources leave this node, and all that leave it then."""
+class ResourceStop:
+    """The steps that take resources off this node, and all resources that leave it then."""
 
-    steps: tuple[Step, ...] = ()
-    left: frozenset[Resource] = frozenset()
+    steps: tuple[UmountStep, ...] = ()
+    left: frozenset[ClusterResource] = frozenset()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Plans the stop of the layers below a filesystem that would keep its leases after the umount. No I/O.
+"""Plans the stop of the layers that would keep a filesystem's leases after its umount. No I/O.
 
 A layer stops together with all that lies on it, or not at all. A plain volume with a lease of its own stays active, as
 on every other node.
@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 from urllib.parse import unquote
 
-from enforcer.model.disks.resource import Device, DevNum, ResourceId, Resources
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, ResourceSet
 from enforcer.model.disks.volumes import is_volume, volume_name
 from enforcer.storage import stack_commands
 from enforcer.storage.lvm.tables import is_internal
-from enforcer.storage.stack_commands import DEACTIVATE, Command, activated_as
-from enforcer.storage.usage.running_stacks import file_of, map_name
-from enforcer.umount.plan import Release, Step
+from enforcer.storage.stack_commands import DEACTIVATE, CommandWords, lvchange_name
+from enforcer.storage.usage.running_stacks import device_path, map_name
+from enforcer.umount.plan import ReleasePlan, UmountStep
 
 
 class ZfsPool(NamedTuple):
@@ -30,19 +30,19 @@ class ZfsPool(NamedTuple):
     needs: tuple[str, ...]
 
 
-class Node(Protocol):
+class NodeView(Protocol):
     """This node as it is now. The mounts that the plan ends count as gone. All sentences are escaped."""
 
     @property
     def devices(self) -> Mapping[DevNum, Device]:
-        """Those of the LUNs in question, with the resources that the daemon gives them."""
+        """The devices of the LUNs in question, with the resources that the daemon gives them."""
 
     @property
-    def leased(self) -> Resources:
-        """What this node holds."""
+    def leased(self) -> ResourceSet:
+        """The resources whose leases this node holds."""
 
     def is_disk(self, device: Device) -> bool:
-        """Tell whether a device is a disk, a multipath map or a partition, which keep no lease by themselves."""
+        """Return True for a disk, a multipath map or a partition, which keep no lease by themselves."""
 
     def noun(self, device: Device) -> str:
         """Name an array, or a map with metadata of its own, as in "the thin pool vg/pool"; "" for others."""
@@ -51,46 +51,52 @@ class Node(Protocol):
         """Name the uses of a device, besides the devices that lie on it."""
 
     def claims(self, device: Device) -> Sequence[str]:
-        """Say why an unused device must run on all the same, as one of Pacemaker's."""
+        """List the reasons why an unused device must keep running, as one of Pacemaker's."""
 
-    def after_stop(self, device: Device) -> Sequence[Command]:
+    def after_stop(self, device: Device) -> Sequence[CommandWords]:
         """List the commands that end what a stopped device leaves behind."""
 
-    def export(self, pool: ZfsPool) -> Sequence[Command]:
+    def export(self, pool: ZfsPool) -> Sequence[CommandWords]:
         """List the commands that export a pool."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Layer:
-    """``own``: the devices of one array, map, pool or group. ``all`` has those above them too."""
+class _StackLayer:
+    """One array, map, pool or group.
+
+    ``own`` has its devices, and ``all`` those above them too.
+    """
 
     name: str
     own: frozenset[DevNum]
     all: frozenset[DevNum]
 
 
-def plan(tops: Collection[DevNum], pools: Collection[ZfsPool], node: Node, within_s: float) -> Release:
-    """``tops``: the devices of the filesystems that end. ``pools``: those of the datasets that end."""
-    return _Planner(tops, node).plan(pools, within_s)
+def plan(tops: Collection[DevNum], pools: Collection[ZfsPool], node: NodeView, within_s: float) -> ReleasePlan:
+    """Plan the release.
+
+    ``tops`` are the devices of the filesystems that end, and ``pools`` those of the datasets that end.
+    """
+    return _ReleasePlanner(tops, node).plan(pools, within_s)
 
 
 def name_of(device: Device) -> str:
     """Return GROUP/VOLUME, or the file of another device."""
-    return volume_name(device) or file_of(device)
+    return volume_name(device) or device_path(device)
 
 
 def _group(device: Device) -> str:
     return volume_name(device).partition("/")[0]
 
 
-class _Planner:
-    def __init__(self, tops: Collection[DevNum], node: Node) -> None:
+class _ReleasePlanner:
+    def __init__(self, tops: Collection[DevNum], node: NodeView) -> None:
         self._node, self._devices = node, node.devices
         self._tops = [node.devices[dev] for dev in sorted(tops) if dev in node.devices and self._is_leased(dev)]
         below = {dev for top in self._tops for dev in (top.dev, *top.below)}
         self._chain = self._from_the_top(below & self._devices.keys())
 
-    def plan(self, pools: Collection[ZfsPool], within_s: float) -> Release:
+    def plan(self, pools: Collection[ZfsPool], within_s: float) -> ReleasePlan:
         stopping, names, keeps = set[DevNum](), list[str](), dict[str, str]()
         for layer in self._layers():
             if needs := [need for device in self._from_the_top(layer.all) for need in self._needs(device)]:
@@ -109,26 +115,26 @@ class _Planner:
             leased |= pool.members & self._devices.keys()
             keeps |= {need: f"{name} is not exported: {need}" for need in pool.needs}
             if not pool.needs:
-                steps += (Step(command, within_s) for command in self._node.export(pool))
+                steps += (UmountStep(command, within_s) for command in self._node.export(pool))
                 names.append(name)
         resources = frozenset[ResourceId]().union(*(self._devices[dev].resources for dev in leased))
         stopped = frozenset(name_of(self._devices[dev]) for dev in stopping).union(names)
-        return Release(tuple(steps), tuple(dict.fromkeys(names)), tuple(keeps.values()), stopped, resources)
+        return ReleasePlan(tuple(steps), tuple(dict.fromkeys(names)), tuple(keeps.values()), stopped, resources)
 
     def _is_leased(self, dev: DevNum) -> bool:
-        return dev in self._devices and any(map(self._node.leased.meet, self._devices[dev].resources))
+        return dev in self._devices and any(map(self._node.leased.overlaps, self._devices[dev].resources))
 
     def _from_the_top(self, numbers: Iterable[DevNum]) -> list[Device]:
         return sorted((self._devices[dev] for dev in numbers), key=lambda each: (-len(each.below), name_of(each)))
 
-    def _layer(self, name: str, own: Collection[DevNum]) -> _Layer:
+    def _layer(self, name: str, own: Collection[DevNum]) -> _StackLayer:
         numbers = frozenset(own)
         above = (dev for dev, each in self._devices.items() if not numbers.isdisjoint(each.below))
-        return _Layer(name, numbers, numbers.union(above))
+        return _StackLayer(name, numbers, numbers.union(above))
 
-    def _layers(self) -> list[_Layer]:
-        """List those that keep a lease, the highest first."""
-        found = list[_Layer]()
+    def _layers(self) -> list[_StackLayer]:
+        """List the layers that keep a lease, the highest first."""
+        found = list[_StackLayer]()
         for device in (each for each in self._chain if self._is_leased(each.dev) and not self._node.is_disk(each)):
             if not volume_name(device):
                 found.append(self._layer(self._node.noun(device) or f"the device {name_of(device)}", [device.dev]))
@@ -139,20 +145,23 @@ class _Planner:
                 found.append(self._layer(f"the volume group {group}", whole))
         return sorted(found, key=lambda layer: (len(layer.all), not volume_name(self._devices[min(layer.own)])))
 
-    def _add_part(self, part: Device, found: list[_Layer]) -> None:
-        """Hidden parts stop with their volumes, so those with a volume in common make one layer."""
+    def _add_part(self, part: Device, found: list[_StackLayer]) -> None:
+        """Add a hidden part of a volume to the layers.
+
+        Such parts stop with their volumes, so those with a volume in common make one layer.
+        """
         new, group = self._layer("", [part.dev]), _group(part)
         joined = [x for x in found if x.all & new.all and _group(self._devices[min(x.own)]) == group]
         new = self._layer("", new.own.union(*(each.own for each in joined)))
         volumes = [each for each in self._chain if each.dev in new.all and _group(each) == group]
         name = next(filter(None, map(self._node.noun, volumes)), f"the volume {name_of(volumes[0])}")
-        found[:] = [*(each for each in found if each not in joined), _Layer(name, new.own, new.all)]
+        found[:] = [*(each for each in found if each not in joined), _StackLayer(name, new.own, new.all)]
 
     def _leased_whole(self, group: str) -> list[DevNum]:
         """List the volumes that keep the lease of a whole disk below the filesystem."""
         disks = (x for each in self._chain if _group(each) == group for x in each.resources if not is_volume(x))
-        whole = Resources(filter(self._node.leased.meet, disks))
-        return [dev for dev, x in self._devices.items() if _group(x) == group and any(map(whole.meet, x.resources))]
+        whole = ResourceSet(filter(self._node.leased.overlaps, disks))
+        return [dev for dev, x in self._devices.items() if _group(x) == group and any(map(whole.overlaps, x.resources))]
 
     def _needs(self, device: Device) -> Iterator[str]:
         """Yield the reasons for which a device must stay."""
@@ -163,22 +172,25 @@ class _Planner:
         elif not (volume_name(device) or self._node.is_disk(device)):
             if device not in self._chain:  # nothing here could start it again
                 yield f"{name_of(device)} lies on it"
-            elif not stack_commands.stop_of(device):
+            elif not stack_commands.stop_command(device):
                 yield f"only its own service can stop {name_of(device)}"
         yield from self._node.claims(device)
         yield from self._node.users(device)
 
-    def _steps(self, stopping: Collection[DevNum], within_s: float) -> Iterator[Step]:
-        """One run of LVM takes all volumes of the same height, because a pool may have hundreds."""
+    def _steps(self, stopping: Collection[DevNum], within_s: float) -> Iterator[UmountStep]:
+        """Yield the steps that stop these devices.
+
+        One run of LVM takes all volumes of the same height, because a pool may have hundreds.
+        """
         ordered = self._from_the_top(stopping)
-        last = {activated_as(each): each for each in ordered}  # a pool has two maps
-        wanted = (x for x in ordered if not volume_name(x) or (activated_as(x) and last[activated_as(x)] is x))
+        last = {lvchange_name(each): each for each in ordered}  # a pool has two maps
+        wanted = (x for x in ordered if not volume_name(x) or (lvchange_name(x) and last[lvchange_name(x)] is x))
         for (is_volumes, _), same in itertools.groupby(wanted, lambda x: (bool(volume_name(x)), len(x.below))):
             if is_volumes:
-                yield Step((*DEACTIVATE, *map(activated_as, same)), within_s)
+                yield UmountStep((*DEACTIVATE, *map(lvchange_name, same)), within_s)
                 continue
             for device in same:
-                command = stack_commands.stop_of(device)
+                command = stack_commands.stop_command(device)
                 if map_name(device):
                     command = (*command[:-1], unquote(command[-1], errors="surrogateescape"))
-                yield from (Step(each, within_s) for each in (command, *self._node.after_stop(device)) if each)
+                yield from (UmountStep(each, within_s) for each in (command, *self._node.after_stop(device)) if each)

@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from enforcer.model.disks.resource import ResourceId, Resources
-from enforcer.umount.carry_out import Failed
-from enforcer.umount.node_stacks import Told
-from enforcer.umount.plan import Command, Release, Step, shown
+from enforcer.model.disks.resource import ResourceId, ResourceSet
+from enforcer.umount.carry_out import UmountStepFailed
+from enforcer.umount.node_stacks import DaemonSnapshot
+from enforcer.umount.plan import Command, ReleasePlan, UmountStep, shown
 from enforcer.util.errors import EnforcerError
 
 _POLL_S = 0.3
@@ -25,33 +25,37 @@ _SETTLE_S = 15.0
 
 
 @dataclass(slots=True)
-class Released:
-    """The leases are released if ``keeps`` is empty. All texts are escaped."""
+class ReleaseResult:
+    """The result of a release.
+
+    The leases are released if ``keeps`` is empty. All texts are escaped.
+    """
 
     done: list[str] = field(default_factory=list)  # commands
     leases: list[str] = field(default_factory=list)  # that this node still holds
     keeps: list[str] = field(default_factory=list)  # sentences
 
 
-class Releasing:
-    """``plan`` plans anew, and ``ask`` asks the daemon; both raise EnforcerError. ``run`` raises Failed.
+class ReleaseExecutor:
+    """Executes a release plan.
 
-    ``tell`` hears of each command, and ``ended`` says that no further step is wanted.
+    ``plan`` plans again, and ``ask`` asks the daemon; both raise EnforcerError. ``run`` raises UmountStepFailed.
+    ``report`` receives each command, and ``is_interrupted`` is true when no further step is wanted.
     """
 
     def __init__(
         self,
-        plan: Callable[[], Release],
-        ask: Callable[[], Told],
+        plan: Callable[[], ReleasePlan],
+        ask: Callable[[], DaemonSnapshot],
         run: Callable[[Command, float], None],
-        tell: Callable[[str], None],
-        ended: Callable[[], bool],
+        report: Callable[[str], None],
+        is_interrupted: Callable[[], bool],
     ) -> None:
-        self._plan, self._ask, self._run, self._tell, self._ended = plan, ask, run, tell, ended
+        self._plan, self._ask, self._run, self._report, self._is_interrupted = plan, ask, run, report, is_interrupted
 
-    def carry_out(self, confirmed: Release, within_s: float) -> Released:
+    def carry_out(self, confirmed: ReleasePlan, within_s: float) -> ReleaseResult:
         """Stop what was confirmed and is still unused. Pacemaker may have stopped a part, and a use may have begun."""
-        result, resources = Released(), confirmed.resources
+        result, resources = ReleaseResult(), confirmed.resources
         try:
             now = self._plan_when_quiet()
             resources |= now.resources
@@ -61,55 +65,61 @@ class Releasing:
             for step in () if new else now.steps:
                 self._stop(step)
                 result.done.append(shown(step.command))
-        except (Failed, EnforcerError) as error:
+        except (UmountStepFailed, EnforcerError) as error:
             result.keeps.append(str(error))
         try:
-            self._await_release(Resources(resources), 0.0 if result.keeps else within_s, result)
+            self._await_release(ResourceSet(resources), 0.0 if result.keeps else within_s, result)
         except EnforcerError as error:
             result.keeps.append(f"its leases cannot be checked: {error}")
         return result
 
     def _settle(self) -> None:
-        with contextlib.suppress(Failed):  # a node may lack udev
+        with contextlib.suppress(UmountStepFailed):  # a node may lack udev
             self._run(_SETTLE, _SETTLE_S)
 
-    def _plan_when_quiet(self) -> Release:
+    def _plan_when_quiet(self) -> ReleasePlan:
         self._settle()
         end_s = time.monotonic() + _GRACE_S
-        while (now := self._plan()).keeps and time.monotonic() < end_s and not self._ended():
+        while (now := self._plan()).keeps and time.monotonic() < end_s and not self._is_interrupted():
             time.sleep(_POLL_S)
         return now
 
-    def _stop(self, step: Step) -> None:
-        """Raises Failed."""
-        if self._ended():
-            raise Failed("it was interrupted")
-        self._tell(shown(step.command))
+    def _stop(self, step: UmountStep) -> None:
+        """Run one step, with retries.
+
+        Raises UmountStepFailed.
+        """
+        if self._is_interrupted():
+            raise UmountStepFailed("it was interrupted")
+        self._report(shown(step.command))
         end_s = time.monotonic() + step.within_s
         for left in reversed(range(_TRIES)):
             try:
                 self._run(step.command, step.within_s)
                 return
-            except Failed:
+            except UmountStepFailed:
                 if not left or time.monotonic() >= end_s:  # one that hangs is still at work
                     raise
             time.sleep(_POLL_S)
             self._settle()
 
-    def _await_release(self, resources: Resources, within_s: float, result: Released) -> None:
-        """Raises EnforcerError if the daemon or the store is still silent at the end."""
+    def _await_release(self, resources: ResourceSet, within_s: float, result: ReleaseResult) -> None:
+        """Wait until the leases are released, and record those that stay.
+
+        Raises EnforcerError if the daemon or the store is still silent at the end.
+        """
         end_s, pools = time.monotonic() + within_s, set[ResourceId]()
         while True:
-            is_last = time.monotonic() >= end_s or self._ended()
+            is_last = time.monotonic() >= end_s or self._is_interrupted()
             try:
-                told = self._ask()
+                snapshot = self._ask()
             except EnforcerError:
                 if is_last:
                     raise
             else:
-                left = {each for each in told.leases if resources.meet(each)}
-                pools.update(*(told.leases[each] for each in left))
-                left |= pools & told.leases.keys()
+                left = {each for each in snapshot.leases if resources.overlaps(each)}
+                pools.update(*(snapshot.leases[each] for each in left))
+                left |= pools & snapshot.leases.keys()
                 if not left or is_last:
                     break
             time.sleep(_POLL_S)
@@ -118,5 +128,5 @@ class Releasing:
             result.keeps.clear()
         elif not result.keeps:
             luns = {each.lun for each in left}
-            waited = "it was interrupted" if self._ended() else f"it is not released within {within_s:g} s"
-            result.keeps = [said for lun, said in told.reasons if lun in luns] or [waited]
+            waited = "it was interrupted" if self._is_interrupted() else f"it is not released within {within_s:g} s"
+            result.keeps = [reason for lun, reason in snapshot.reasons if lun in luns] or [waited]

@@ -14,7 +14,7 @@ from enum import StrEnum
 
 from enforcer.linux.systemd import IDLE, PULLS_IN
 from enforcer.umount import unit_facts
-from enforcer.umount.plan import Step
+from enforcer.umount.plan import UmountStep
 from enforcer.umount.unit_facts import NAME, NEED_IT, STOP_WITH_IT
 from enforcer.util.escape import for_terminal
 
@@ -22,25 +22,25 @@ _CAN_START_AGAIN = (".service", ".socket", ".timer", ".path")
 _AFTER_UMOUNT = ("BoundBy", "PropagatesStopTo")  # UNIT_ATOM_RETROACTIVE_STOP_ON_STOP: umount(8) makes no stop job
 
 
-class _Reason(StrEnum):
+class _StopReason(StrEnum):
     """The reasons that decisions go by. All others are only shown."""
 
     USES = "uses it"
 
 
-USES: str = _Reason.USES
+USES: str = _StopReason.USES
 
 
 @dataclass(slots=True)
-class Stops:
+class UnitStops:
     """Collects units that have to stop, with the reason for each."""
 
     units: Mapping[str, unit_facts.Unit]
-    why_not: Callable[[str], str]  # why a unit is never stopped, or ""
+    protection_reason: Callable[[str], str]  # why a unit is never stopped, or ""
     gone: Collection[str] = ()  # units that end without systemd being asked
     mounted: Collection[str] = ()  # units of all other mounts
     reasons: dict[str, str] = field(default_factory=dict)
-    in_the_way: list[str] = field(default_factory=list)
+    blockers: list[str] = field(default_factory=list)
     unneeded: list[str] = field(default_factory=list)  # those of ``reasons`` that systemd stops by itself
 
     def add_all(self, reasons: Mapping[str, str]) -> None:
@@ -51,22 +51,22 @@ class Stops:
             if name in self.reasons or name in self.gone:
                 continue
             self.reasons[name] = reasons.get(name, why)
-            if trouble := self._trouble(name):
-                self.in_the_way.append(f"{for_terminal(name)} {self.reasons[name]}, but {trouble}")
+            if problem := self._stop_problem(name):
+                self.blockers.append(f"{for_terminal(name)} {self.reasons[name]}, but {problem}")
                 continue
             todo += [(each, f"depends on {name}") for each in self._stopping_with(name)]
             if name not in self.unneeded:
                 todo += [(each, f"would start {name} again") for each in self._triggers(name)]
 
-    def with_gone(self, name: str) -> None:
+    def add_dependents_of(self, name: str) -> None:
         """Add what systemd stops as soon as one of ``gone`` has ended."""
         stopping = self.active(name, *_AFTER_UMOUNT) if name.endswith(".mount") else self._stopping_with(name)
         self.add_all(dict.fromkeys(stopping, f"depends on {name}"))
-        self.in_the_way += [f"{each} would start {name} again (Upholds)" for each in self.active(name, "UpheldBy")]
-        if more := self._sets_off(name):
-            self.in_the_way.append(f"{name} has to end, but {more}")
+        self.blockers += [f"{each} would start {name} again (Upholds)" for each in self.active(name, "UpheldBy")]
+        if more := self._triggered_action(name):
+            self.blockers.append(f"{name} has to end, but {more}")
 
-    def with_unneeded(self) -> None:
+    def add_unneeded(self) -> None:
         """Add what systemd stops because nothing needs it any more (unit_is_unneeded in src/core/unit.c)."""
         while found := next(self._unneeded(), None):
             name, last = found
@@ -77,13 +77,13 @@ class Stops:
         ending = {*self.reasons, *self.gone}
         for last in sorted(ending):
             for name in self.active(last, *PULLS_IN):
-                if name in ending or self._word(name, "StopWhenUnneeded") != "yes":
+                if name in ending or self._property(name, "StopWhenUnneeded") != "yes":
                     continue
                 if ending.issuperset(self.active(name, *NEED_IT)):
                     yield name, last
 
-    def afterwards(self) -> Iterator[str]:
-        """Say what systemd does without a command of the plan: what it stops, and what it may start later."""
+    def side_effects(self) -> Iterator[str]:
+        """Describe what systemd does without a command of the plan: what it stops, and may start later."""
         yield from (f"{name} {self.reasons[name]}" for name in self.unneeded)
         for name in sorted({*self.reasons, *self.gone}):
             needing = (each for key in ("RequiredBy", "BoundBy", "WantedBy") for each in self._list(name, key))
@@ -91,7 +91,7 @@ class Stops:
                 for trigger in (each for each in self._triggers(idle) if each not in self.reasons):
                     yield f"{trigger} may start {idle} later, and {name} with it"
 
-    def steps(self, within_s: float) -> Iterator[Step]:
+    def steps(self, within_s: float) -> Iterator[UmountStep]:
         """Yield the stops. A unit that depends on another one, or was started after it, stops before it."""
         asked = [name for name in self._in_order() if name not in self.unneeded]
         triggers = {each for name in asked for each in self._triggers(name)}
@@ -102,7 +102,7 @@ class Stops:
             starters = [each for each in self._starters(name) if each in self.reasons and each not in done]
             together = tuple(dict.fromkeys((*starters, name)))  # first, or one could start the unit while it stops
             done.update(together)
-            yield Step(
+            yield UmountStep(
                 ("systemctl", "stop", "--", *together),
                 within_s,
                 tuple(f"{each} {self.reasons[each]}" for each in reversed(together)),
@@ -126,13 +126,13 @@ class Stops:
         return list(found)
 
     def _is_active(self, name: str) -> bool:
-        return name in self.mounted or self._word(name, "ActiveState") not in IDLE
+        return name in self.mounted or self._property(name, "ActiveState") not in IDLE
 
-    def _word(self, name: str, key: str) -> str:
+    def _property(self, name: str, key: str) -> str:
         return self.units.get(name, {}).get(key, "")
 
     def _list(self, name: str, key: str) -> list[str]:
-        return self._word(name, key).split()
+        return self._property(name, key).split()
 
     def _triggers(self, name: str) -> list[str]:
         return [each for each in self.active(name, "TriggeredBy") if not each.endswith(".automount")]
@@ -149,8 +149,8 @@ class Stops:
         todo = [(name, False) for name in sorted(self.reasons, reverse=True)]
         seen = set[str]()
         while todo:
-            name, its_turn = todo.pop()
-            if its_turn:
+            name, is_ready = todo.pop()
+            if is_ready:
                 found[name] = None
             elif name not in seen and name in self.reasons:
                 seen.add(name)
@@ -158,24 +158,24 @@ class Stops:
                 todo += [(name, True), *((each, False) for each in (*after, *self._stopping_with(name)))]
         return [name for name in found if name in self.reasons]
 
-    def _sets_off(self, name: str) -> str:
-        """Say what systemd would do because a unit has ended; "" if nothing."""
-        if (action := self._word(name, "SuccessAction")) not in {"", "none"}:
+    def _triggered_action(self, name: str) -> str:
+        """Describe what systemd would do because a unit has ended; "" if nothing."""
+        if (action := self._property(name, "SuccessAction")) not in {"", "none"}:
             return f"its end would make systemd do this: {action} (SuccessAction)"
         if starts := self._list(name, "OnSuccess"):
             return f"its end would start {starts[0]} (OnSuccess), and nobody can tell what that stops or starts"
         return ""
 
-    def _trouble(self, name: str) -> str:
-        """Why it cannot be stopped and started again; "" if it can."""
+    def _stop_problem(self, name: str) -> str:
+        """Return why a unit cannot be stopped and started again; "" if it can."""
         unit = self.units.get(name, {})
         if name in self.mounted:
             return "it could not be started again"
         if not NAME.fullmatch(name) or unit.get("LoadState", "not-found") in ("not-found", "masked"):
             return "systemd does not know it"
-        if never := next(filter(None, map(self.why_not, (name, *self._list(name, "Names")))), ""):
+        if never := next(filter(None, map(self.protection_reason, (name, *self._list(name, "Names")))), ""):
             return never
-        if more := self._sets_off(name):
+        if more := self._triggered_action(name):
             return more
         if name in self.unneeded and name.endswith((*_CAN_START_AGAIN, ".target", ".slice")):
             return ""  # it comes back with the unit that needs it
@@ -185,7 +185,7 @@ class Stops:
             return "it could not be started again"
         if "yes" in (unit.get("RefuseManualStart"), unit.get("RefuseManualStop")):
             return "it may not be stopped and started by hand"
-        if any(self._word(each, "Accept") == "yes" for each in self._triggers(name)):
+        if any(self._property(each, "Accept") == "yes" for each in self._triggers(name)):
             return "it serves one connection, and could not be started again"
         if self.reasons[name] == USES and unit.get("KillMode") in ("process", "none"):
             return "what it has started would go on (KillMode)"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How all our programs read their command line: with argparse, and with little else.
+"""Command line parsing for all our programs, with argparse and little else.
 
 A program that is typed has to answer at once, on slow machines too. So a help text loads neither pathlib nor shutil.
 Only the public names of argparse are used, because each version of Python changes the others.
@@ -23,13 +23,13 @@ _PLAIN = {"color": False} if sys.version_info >= (3, 14) else {}
 
 
 class Parser(argparse.ArgumentParser):
-    """Also that of each verb: argparse makes them of the same class."""
+    """The parser of a program, and of each verb: argparse makes them of the same class."""
 
-    def __init__(self, **how: Any) -> None:
+    def __init__(self, **kwargs: Any) -> None:
         self.options: dict[str, argparse.Action] = {}  # by each of their names
         self._verbs: argparse.Action | None = None
-        super().__init__(**{"formatter_class": Help, **_PLAIN, **how})
-        for parent in how.get("parents", ()):
+        super().__init__(**{"formatter_class": HelpFormatter, **_PLAIN, **kwargs})
+        for parent in kwargs.get("parents", ()):
             self.options |= getattr(parent, "options", {})
         self.takes_command = False  # after --, into ``command``; argparse would take a second -- out of it
         self.gathers = ""  # a list of words that may stand anywhere between the options
@@ -40,36 +40,36 @@ class Parser(argparse.ArgumentParser):
         """The parser of each verb or action that may follow."""
         return dict(self._verbs.choices or ()) if self._verbs else {}
 
-    def add_argument(self, *names: str, **how: Any) -> argparse.Action:
-        """See argparse, which has no public list of the options."""
-        return self._noted(super().add_argument(*names, **how))
+    def add_argument(self, *names: str, **kwargs: Any) -> argparse.Action:
+        """Add an option and remember it, because argparse has no public list of the options."""
+        return self._track_action(super().add_argument(*names, **kwargs))
 
-    def add_argument_group(self, *texts: Any, **how: Any) -> Any:
-        """See argparse."""
-        return self._noting(super().add_argument_group(*texts, **how))
+    def add_argument_group(self, *texts: Any, **kwargs: Any) -> Any:
+        """Add a group whose options are remembered."""
+        return self._track_group(super().add_argument_group(*texts, **kwargs))
 
-    def add_mutually_exclusive_group(self, **how: Any) -> Any:
-        """See argparse."""
-        return self._noting(super().add_mutually_exclusive_group(**how))
+    def add_mutually_exclusive_group(self, **kwargs: Any) -> Any:
+        """Add an exclusive group whose options are remembered."""
+        return self._track_group(super().add_mutually_exclusive_group(**kwargs))
 
-    def add_subparsers(self, **how: Any) -> Any:
-        """See argparse."""
-        self._verbs = super().add_subparsers(**how)
+    def add_subparsers(self, **kwargs: Any) -> Any:
+        """Add the verbs, and remember them."""
+        self._verbs = super().add_subparsers(**kwargs)
         return self._verbs
 
-    def _noting(self, group: Any) -> Any:
+    def _track_group(self, group: Any) -> Any:
         add = group.add_argument
-        group.add_argument = lambda *names, **how: self._noted(add(*names, **how))
+        group.add_argument = lambda *names, **kwargs: self._track_action(add(*names, **kwargs))
         return group
 
-    def _noted(self, action: argparse.Action) -> argparse.Action:
+    def _track_action(self, action: argparse.Action) -> argparse.Action:
         self.options |= dict.fromkeys(action.option_strings, action)
         if action.choices is not None and action.type in (None, str, str.lower):
             action.type = _one_of(action.choices, action.type or str)
         return action
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """See argparse. But the verb that does not know a word says so itself, with its own usage."""
+        """Parse like argparse, but let a verb report an unknown word itself, with its own usage."""
         words = self._own_options_first(list(sys.argv[1:] if args is None else args))
         at = words.index("--") if self.takes_command and "--" in words else len(words)
         self._check_verb(words[:at])
@@ -77,7 +77,7 @@ class Parser(argparse.ArgumentParser):
         if self.takes_command:
             found.command = words[at + 1 :] or self.error("a command is needed, after --")
         if option := next((word.partition("=")[0] for word in rest if word.startswith("-")), ""):
-            self.error(f"there is no option {option!a}{meant(option, self.options)}")
+            self.error(f"there is no option {option!a}{did_you_mean(option, self.options)}")
         if rest and not self.gathers:
             self.error(f"unexpected argument {rest[0]!a}")
         if rest:
@@ -101,14 +101,14 @@ class Parser(argparse.ArgumentParser):
         return [*own, *others, *words[end:]]
 
     def exit(self, status: int = 0, message: str | None = None) -> NoReturn:
-        """See argparse. But a help text that could not be written is a failure."""
+        """Exit like argparse, but fail if a help text could not be written."""
         if error := flush_or_drop(sys.stdout):
             closed = isinstance(error, BrokenPipeError)
             status, message = (PIPE_CLOSED, None) if closed else (1, f"{self.prog}: {STDOUT}: {error.strerror}\n")
         super().exit(status, message)
 
     def _check_verb(self, words: list[str]) -> None:
-        """Name the nearest verb or action for an unknown one. ``help WORDS`` in its place means ``WORDS --help``."""
+        """Suggest the nearest verb for an unknown one. ``help WORDS`` means ``WORDS --help``."""
         if self._verbs is None:
             return
         rest = iter(words)
@@ -141,11 +141,16 @@ def _one_of(choices: Iterable[str], convert: Callable[[str], str]) -> Callable[[
 
 
 def _unknown(word: str, choices: Iterable[str], *unlisted: str) -> str:
-    return f"there is no {word!a}" + (meant(word, [*choices, *unlisted]) or f"; choose from {', '.join(choices)}")
+    return f"there is no {word!a}" + (
+        did_you_mean(word, [*choices, *unlisted]) or f"; choose from {', '.join(choices)}"
+    )
 
 
 def flush_or_drop(stream: TextIO | None) -> OSError | None:
-    """Flush a stream, and return the error, if any. The rest is dropped then, or Python's exit would fail on it."""
+    """Flush a stream, and return the error, if any.
+
+    The rest is dropped then, or Python's exit would fail on it.
+    """
     try:
         if stream is not None:
             stream.flush()
@@ -155,8 +160,8 @@ def flush_or_drop(stream: TextIO | None) -> OSError | None:
     return None
 
 
-def meant(word: str, known: Iterable[str]) -> str:
-    """``; did you mean WORD?``, or nothing if none of the known words is near."""
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Return ``; did you mean WORD?``, or "" if none of the known words is near."""
     from difflib import get_close_matches
 
     plain = {each.lower().lstrip("-"): each for each in known if each}
@@ -165,28 +170,31 @@ def meant(word: str, known: Iterable[str]) -> str:
 
 
 def count(text: str) -> int:
-    """The type of an option that says how many."""
+    """Parse an option that is a count."""
     if not text.lstrip("+").isdecimal():
         raise argparse.ArgumentTypeError(f"{text!a} is not a count; give a whole number of 0 or more, such as 20")
     return min(int(text), sys.maxsize)
 
 
-class Help(argparse.HelpFormatter):
-    """As wide as the terminal. argparse would ask shutil for that, which loads three libraries of compression."""
+class HelpFormatter(argparse.HelpFormatter):
+    """A help formatter as wide as the terminal.
+
+    argparse would ask shutil for the width, which loads three libraries of compression.
+    """
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=_columns() - 2)
 
 
 def path(text: str) -> Path:
-    """The type of an option that names a file."""
+    """Parse an option that names a file."""
     from pathlib import Path
 
     return Path(text)
 
 
 def _columns() -> int:
-    """As shutil.get_terminal_size() finds it."""
+    """Return the terminal's width, as shutil.get_terminal_size() finds it."""
     written = os.environ.get("COLUMNS", "")
     if written.isdecimal() and int(written) > 0:
         return int(written)

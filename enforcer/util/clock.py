@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The one clock of deadlines: it counts suspend, as bpf_ktime_get_boot_ns() does, and nobody can set it."""
+"""The clock of all deadlines. It counts suspend, like bpf_ktime_get_boot_ns(), and cannot be set."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ import time
 
 
 def boot_ns() -> int:
-    """Nanoseconds of CLOCK_BOOTTIME (clock_gettime(2))."""
+    """Return CLOCK_BOOTTIME in nanoseconds (clock_gettime(2))."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)

@@ -2,7 +2,7 @@
 """CRC-32C, which the standard library lacks."""
 
 
-def _table() -> tuple[int, ...]:
+def _build_table() -> tuple[int, ...]:
     made = []
     for value in range(256):
         for _ in range(8):
@@ -11,11 +11,11 @@ def _table() -> tuple[int, ...]:
     return tuple(made)
 
 
-_CRC32C = _table()
+_CRC32C = _build_table()
 
 
 def crc32c(data: bytes, crc: int) -> int:
-    """The kernel's crc32c(): Castagnoli, reflected, without the final inversion."""
+    """Compute the kernel's crc32c(): Castagnoli, reflected, without the final inversion."""
     for byte in data:
         crc = crc >> 8 ^ _CRC32C[(crc ^ byte) & 0xFF]
     return crc

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What can go wrong, as an administrator hears of it: one sentence, one remedy, one exit code."""
+"""Errors as an administrator sees them: one sentence, one remedy, one exit code."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Exit(IntEnum):
 
 
 class Hint(StrEnum):
-    """The hints that decisions go by. All others are only shown."""
+    """The hints that decisions depend on. All others are only shown."""
 
     DOCTOR = "enforcer doctor"
 
@@ -54,7 +54,7 @@ class PermissionRefused(EnforcerError):
 
 
 class PrerequisiteMissing(EnforcerError):
-    """The machine lacks something that enforcement stands on."""
+    """The machine lacks something that enforcement depends on."""
 
     exit_code = Exit.NOT_INSTALLED
 
@@ -72,7 +72,10 @@ class NotRunning(EnforcerError):
 
 
 class NotListening(NotRunning):
-    """Nobody listens at the daemon's socket. After any other NotRunning, a daemon may run and hold leases."""
+    """Nothing listens at the daemon's socket.
+
+    After any other NotRunning, a daemon may run and hold leases.
+    """
 
 
 class StoreUnavailable(EnforcerError):
@@ -80,7 +83,10 @@ class StoreUnavailable(EnforcerError):
 
 
 class StoreStopped(StoreUnavailable):
-    """The lease store went back in time. It grants nothing before it is rebuilt and this node has reported to it."""
+    """The lease store was rolled back.
+
+    It grants nothing before it is rebuilt and this node has reported to it.
+    """
 
 
 class ReportDue(StoreStopped):
@@ -88,16 +94,16 @@ class ReportDue(StoreStopped):
 
 
 def needs_rebuild(error: EnforcerError) -> bool:
-    """Tell whether only ``enforcer store rebuild`` ends this error."""
+    """Return True if only ``enforcer store rebuild`` ends this error."""
     return isinstance(error, StoreStopped) and not isinstance(error, ReportDue)
 
 
 class StoreFull(StoreUnavailable):
-    """The lease store answers reads, but has no room for another record."""
+    """The lease store answers reads, but has no space for another record."""
 
 
 class LeaseLost(EnforcerError):
-    """The store says that what we held, or the session it hangs on, is no longer ours."""
+    """The store reports that our lease, or the session that it depends on, is no longer ours."""
 
 
 class NoSession(EnforcerError):

@@ -25,7 +25,7 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=True, separators=(",", ":"), def
 
 
 def for_terminal(text: str, limit: int = NAME_LIMIT) -> str:
-    """``text`` in at most ``limit`` printable characters; what was cut is marked by an ellipsis."""
+    """Escape ``text`` into at most ``limit`` printable characters. An ellipsis marks a truncation."""
     if len(text) <= limit and text.isprintable():
         return text
     pieces: list[str] = []
@@ -43,12 +43,12 @@ def for_terminal(text: str, limit: int = NAME_LIMIT) -> str:
 
 
 def from_bytes(raw: bytes, limit: int = PATH_LIMIT) -> str:
-    """A C string of the kernel: it ends at the first NUL, and what is not UTF-8 becomes ``\\xNN``."""
+    """Decode a C string of the kernel. It ends at the first NUL, and invalid UTF-8 is hex-escaped."""
     return for_terminal(raw.partition(b"\0")[0].decode("utf-8", "surrogateescape"), limit)
 
 
 def to_json(value: object) -> str:
-    """JSON on one line, in printable ASCII whatever it holds: safe for a log and for a terminal."""
+    """Encode a value as one line of JSON in printable ASCII, which is safe for logs and terminals."""
     text = _ENCODER.encode(value)
     return text.replace("\x7f", "\\u007f")
 

@@ -22,13 +22,16 @@ if TYPE_CHECKING:
 
 
 class quiet_interrupt:
-    """For a ``with`` around imports. Whoever ignores SIGINT, or has a handler of its own, keeps that."""
+    """Context manager for imports that exits quietly on Ctrl-C.
+
+    A program that ignores SIGINT, or has a handler of its own, keeps that.
+    """
 
     def __enter__(self) -> None:
         self._ours = signal.getsignal(signal.SIGINT) is signal.default_int_handler
         if self._ours:
             try:
-                signal.signal(signal.SIGINT, _end)
+                signal.signal(signal.SIGINT, _exit_on_interrupt)
             except ValueError:  # only the main thread may, and only it is interrupted
                 self._ours = False
 
@@ -37,5 +40,5 @@ class quiet_interrupt:
             signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def _end(_number: int, _frame: FrameType | None) -> None:
+def _exit_on_interrupt(_number: int, _frame: FrameType | None) -> None:
     os._exit(INTERRUPTED)

@@ -5,5 +5,5 @@ from __future__ import annotations
 
 
 def counted(number: int, one: str, several: str = "") -> str:
-    """``1 rule``, ``2 rules``. ``several`` is for a plural that is more than an added s."""
+    """Format a number with its noun: ``1 rule``, ``2 rules``. ``several`` is an irregular plural."""
     return f"{number} {one if number == 1 else several or one + 's'}"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Shortens commands and sources to the part that cannot hold a password. That part may go to any reader."""
+"""Redact commands and sources to the part that cannot hold a password, which any reader may see."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _OPTIONS = re.compile(r"([,;])[\w-]+=.*", re.DOTALL)
 
 
 def only_program(word: str) -> str:
-    """Return the first word of a command without the arguments that somebody has written into it by mistake."""
+    """Return a command's first word, without arguments that were written into it by mistake."""
     return re.sub(r"(?s)(?<=\S)\s.*", f" {LEFT_OUT}", word)
 
 

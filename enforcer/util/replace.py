@@ -18,7 +18,10 @@ __all__ = ["replace"]
 
 @cache
 def _layout(kind: Any) -> tuple[Callable[[Any], tuple[Any, ...]], dict[str, int]] | None:
-    """Return a reader of all fields, and their positions. None unless the class takes just those, in their order."""
+    """Return a reader of all fields, and their positions.
+
+    Return None unless the class takes just those, in their order.
+    """
     names = [each.name for each in dataclasses.fields(kind)]
     taken = [(each.name, each.kind) for each in inspect.signature(kind).parameters.values()]
     if len(names) < 2 or taken != [(name, inspect.Parameter.POSITIONAL_OR_KEYWORD) for name in names]:

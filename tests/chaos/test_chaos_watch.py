@@ -41,7 +41,7 @@ def write(etcd: EtcdServer, member: int, path: str, key: str, value: object = No
                 raise EtcdError(f"{key} is not written: {error}") from error
 
 
-def test_every_revision_is_heard_at_a_time_that_can_be_relied_on(etcd: EtcdServer) -> None:
+def test_every_revision_is_received_at_a_time_that_can_be_relied_on(etcd: EtcdServer) -> None:
     written: dict[int, tuple[float, float]] = {}
 
     def put(member: int, value: int) -> None:

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.cluster.pacemaker.pacemaker import PacemakerView
-from enforcer.cluster.view import Fencing, Site, Stance, Use
+from enforcer.cluster.view import FencingEvent, OpinionKind, ResolvedDevice, UseQuery
 from enforcer.daemon.devices.volume_groups import group_of
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess
@@ -28,35 +28,35 @@ from tools.rig.pacemaker import pacemaker_view
 WAIT_S = 20.0  # so long the gate lets a caller wait
 
 
-def locate(path: str) -> Site | None:
+def locate(path: str) -> ResolvedDevice | None:
     try:
         number = Path(path).stat().st_rdev
     except OSError:
         return None
     dev = DevNum(os.major(number), os.minor(number))
-    return Site(dev, (ResourceId(f"lun-{dev.major}-{dev.minor}"),))
+    return ResolvedDevice(dev, (ResourceId(f"lun-{dev.major}-{dev.minor}"),))
 
 
 def say(**fields: object) -> None:
     print(json.dumps(fields), flush=True)
 
 
-def use_of(device: str, kind: str = "mount", budget_s: float = 0.0) -> Use:
+def use_of(device: str, kind: str = "mount", budget_s: float = 0.0) -> UseQuery:
     site = locate(device)
     dev, resources = (site.dev, site.resources) if site else (None, (ResourceId("lun-other"),))
-    return Use(dev, resources, kind=UseKind(kind), tid=os.getpid(), budget_s=budget_s)
+    return UseQuery(dev, resources, kind=UseKind(kind), tid=os.getpid(), budget_s=budget_s)
 
 
-async def everything(view: PacemakerView, use: Use) -> None:
+async def everything(view: PacemakerView, use: UseQuery) -> None:
     """The opinion about a use, and what else the view says at that time."""
     began = time.monotonic()
     opinion, quorum = await view.opinion(use), await view.quorum()
     took = round(time.monotonic() - began, 3)
-    fencings = list[Fencing]()
+    fencings = list[FencingEvent]()
     with contextlib.suppress(StoreUnavailable):
         fencings += [each for each in await view.fencings() if each.done]
-    fenced = [each.node for each in fencings if not each.doubt]
-    health, told = (await view.health()).said, [asdict(each) for each in fencings]
+    fenced = [each.node for each in fencings if not each.uncertain_reason]
+    health, told = (await view.health()).summary, [asdict(each) for each in fencings]
     say(**asdict(opinion), quorum=quorum, health=health, fenced=fenced, fencings=told, asked=began, took=took)
 
 
@@ -71,7 +71,7 @@ async def main(verb: str, devices: str, options: dict[str, str]) -> int:
     kind, code = options.get("kind", "mount"), 0
     if verb == "agent":
         opinion = await view.opinion(use_of(devices, kind, WAIT_S))
-        code = 0 if opinion.stance is Stance.VOUCHES else 1
+        code = 0 if opinion.kind is OpinionKind.VOUCHES else 1
     elif verb == "each":
         asked = [view.opinion(use_of(device, kind, WAIT_S)) for device in devices.split(",")]
         say(reasons=[opinion.reason for opinion in await asyncio.gather(*asked)])

@@ -62,7 +62,7 @@ class Kernel:
         if before != self._mounted:
             self._machine.show_mounts(Mount(100 + x.minor, x, f"/srv/{x.minor}", "/dev/lun") for x in self._mounted)
         for dev in before ^ self._mounted:
-            self.gate.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=int(dev in self._mounted)))
+            self.gate.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry(uses=int(dev in self._mounted)))
             if dev in before:
                 self.gate.tell(abi.EventKind.USE_END, dev)
 
@@ -111,10 +111,10 @@ async def daemon(devices: list[str]) -> None:
     import signal
 
     from enforcer import settings
-    from enforcer.daemon.assembly import put_together
-    from enforcer.daemon.base.tasks import Tasks
+    from enforcer.daemon.assembly import assemble
+    from enforcer.daemon.base.tasks import DaemonTasks
     from enforcer.daemon.devices.shutdowns import shut_down_mounts
-    from enforcer.daemon.wiring.core import Start
+    from enforcer.daemon.wiring.core import StartOptions
     from tools.rig.disks import Disks
     from tools.rig.uevents import Uevents
 
@@ -123,7 +123,7 @@ async def daemon(devices: list[str]) -> None:
     kernel, ended = Kernel(devices), asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
     kernel.count()
-    start = Start(
+    start = StartOptions(
         settings.load(),
         pinned=False,
         root=MACHINE,
@@ -133,7 +133,7 @@ async def daemon(devices: list[str]) -> None:
         cut=no_cut,
     )
     async with contextlib.AsyncExitStack() as stack:
-        await put_together(start, kernel.gate.in_force(), Tasks(), stack)
+        await assemble(start, kernel.gate.in_force(), DaemonTasks(), stack)
         stack.callback((await asyncio.start_unix_server(kernel.answer, GATE)).close)
         stack.callback(asyncio.create_task(kernel.tell_umounts()).cancel)
         Path("/run/daemon.pid").write_text(str(os.getpid()))
@@ -151,7 +151,7 @@ def command(words: list[str]) -> int:
     from tools.rig.disks import Disks
 
     settings.DEFAULT_PATH = paths.SETTINGS_FILE = SETTINGS
-    this_node.look.__defaults__ = (MACHINE, *this_node.look.__defaults__[1:])
+    this_node.scan.__defaults__ = (MACHINE, *this_node.scan.__defaults__[1:])
     disk_access.DiskAccess = lambda *_, **__: Disks(MACHINE)
     return main(words)
 

@@ -20,7 +20,7 @@ from typing import ClassVar, Protocol
 
 from lab_pacemaker import Lab, Watch, wait_for
 
-from enforcer.cluster.view import NoCluster, Use
+from enforcer.cluster.view import NoCluster, UseQuery
 from enforcer.model.disks.resource import ResourceId
 
 NOT_MANAGED = "/dev/not-managed"
@@ -59,8 +59,8 @@ class Nothing:
     def ask(self) -> Sequence[Answer]:
         async def look() -> Answer:
             view, began = NoCluster(), time.monotonic()
-            opinion, quorum = await view.opinion(Use(None, (ResourceId("lun"),))), await view.quorum()
-            took, health = time.monotonic() - began, (await view.health()).said
+            opinion, quorum = await view.opinion(UseQuery(None, (ResourceId("lun"),))), await view.quorum()
+            took, health = time.monotonic() - began, (await view.health()).summary
             assert await view.fencings() == ()
             await view.close()
             return {**asdict(opinion), "quorum": quorum, "health": health, "took": took}

@@ -48,7 +48,7 @@ async def wanted(lun: str, store: EtcdStore, fencings: ManagerFencings) -> Grant
     claims = frozenset({Claim(ResourceId(lun))})
     answer = await store.acquire(claims, {}, budget_s=5)
     if isinstance(answer, Denied):
-        if await fencings.freed(answer.blocking):
+        if await fencings.check_fenced(answer.blocking):
             return await store.acquire(claims, {}, budget_s=5)
         return fencings.explain(answer)
     return answer

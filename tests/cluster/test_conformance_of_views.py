@@ -57,7 +57,7 @@ def test_where_all_is_well_nobody_objects_to_a_device_that_nobody_manages(manage
 
 
 @pytest.mark.parametrize(("manager", "fault"), FAULTS, indirect=["manager"])
-def test_a_fault_is_objected_to_as_long_as_it_lasts_and_its_end_is_heard(manager: Manager, fault: Fault) -> None:
+def test_a_fault_is_objected_to_as_long_as_it_lasts_and_its_end_is_notified(manager: Manager, fault: Fault) -> None:
     """By views that are asked all the time, before, meanwhile and after: no answer that was asked for after the fault
     was there, and that came before it was taken away, may be anything but an objection."""
     watched = manager.watch(fault)

@@ -149,9 +149,9 @@ def outcome(agent: FenceAgent) -> str:
     try:
         assert asyncio.run(off())
     except NotOff as error:
-        told = f"{error} {error.hint} {error!r} {error.said}"
+        told = f"{error} {error.hint} {error!r} {error.output}"
         assert PASSWORD not in told and WRONG not in told
-        return f"{error}: {error.said}"
+        return f"{error}: {error.output}"
     return "off"
 
 

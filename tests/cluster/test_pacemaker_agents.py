@@ -124,7 +124,7 @@ def test_lvm_writes_to_the_disks_of_a_group_for_the_cluster_and_not_for_others(
     assert three_nodes.refused() == []
 
 
-def test_a_clone_that_watches_a_disk_on_every_node_is_in_nobodys_way(three_nodes: Lab) -> None:
+def test_a_clone_that_watches_a_disk_on_every_node_blocks_nobody(three_nodes: Lab) -> None:
     """storage-mon names the disk of the filesystem, which still can be moved from node to node."""
     watcher = f"""<clone id="watchers"><primitive id="watcher" class="ocf" provider="heartbeat" type="storage-mon">
       {given("watcher", pair("watcher", "drives", three_nodes.device))}</primitive></clone>"""

@@ -11,11 +11,11 @@ import pytest
 from enforcer.storage.mounts import parse
 from enforcer.umount import pacemaker, planner
 from enforcer.umount.guests import Guest
-from enforcer.umount.pacemaker import Pacemaker
-from enforcer.umount.plan import Command, Step
+from enforcer.umount.pacemaker import PacemakerPlanner
+from enforcer.umount.plan import Command, UmountStep
 from enforcer.umount.users import managers
-from enforcer.umount.users.owners import Kind
-from enforcer.umount.users.subject import Mounts
+from enforcer.umount.users.owners import OwnerKind
+from enforcer.umount.users.subject import NamespaceMounts
 from enforcer.util.errors import EnforcerError
 
 CIB = """<cib validate-with="pacemaker-3.7" epoch="1" num_updates="0" admin_epoch="0" have-quorum="1"><configuration>
@@ -53,21 +53,23 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Start:
     return started
 
 
-def running(name: str, kind: Kind = Kind.CONTAINER) -> str | None:
-    found = Pacemaker().running(Guest(kind, name, (), ()))
+def running(name: str, kind: OwnerKind = OwnerKind.CONTAINER) -> str | None:
+    found = PacemakerPlanner().resource_of(Guest(kind, name, (), ()))
     return found.id if found else None
 
 
-def steps(container: str, *, migrate: bool = False) -> tuple[Step, ...]:
-    cluster = planner._Cluster(planner.Scene(Mounts(()), ()), parse(b"9 1 8:16 / /srv/db rw - ext4 /dev/sdb rw\n"))
-    assert cluster.take([Guest(Kind.CONTAINER, container, (), ())]) == []
-    return cluster.stop((), planner.Wish(60, migrate)).steps
+def steps(container: str, *, migrate: bool = False) -> tuple[UmountStep, ...]:
+    cluster = planner._ClusterResources(
+        planner.MountSnapshot(NamespaceMounts(()), ()), parse(b"9 1 8:16 / /srv/db rw - ext4 /dev/sdb rw\n")
+    )
+    assert cluster.take([Guest(OwnerKind.CONTAINER, container, (), ())]) == []
+    return cluster.stop((), planner.UmountOptions(60, migrate)).steps
 
 
 def test_a_container_has_the_name_that_is_set_or_else_the_id(start: Start) -> None:
     start(primitive("web") + primitive("db", name="pg") + primitive("other", "Dummy"))
     assert [running(name) for name in ("web", "pg", "db", "other")] == ["web", "db", None, None]
-    assert running("web", Kind.VIRTUAL_MACHINE) is None
+    assert running("web", OwnerKind.VIRTUAL_MACHINE) is None
 
 
 def test_a_similar_name_is_another_container(start: Start) -> None:
@@ -85,10 +87,10 @@ def test_a_machine_has_the_name_in_its_file(start: Start, tmp_path: Path) -> Non
     file = tmp_path / "vm.xml"
     file.write_text("<domain><name>mail</name></domain>")
     start(primitive("vm", "VirtualDomain", config=file))
-    assert [running(name, Kind.VIRTUAL_MACHINE) for name in ("mail", "vm")] == ["vm", None]
+    assert [running(name, OwnerKind.VIRTUAL_MACHINE) for name in ("mail", "vm")] == ["vm", None]
     file.unlink()
     with pytest.raises(EnforcerError, match="does not report which machine"):
-        running("mail", Kind.VIRTUAL_MACHINE)
+        running("mail", OwnerKind.VIRTUAL_MACHINE)
 
 
 @pytest.mark.parametrize("migrate", [False, True])

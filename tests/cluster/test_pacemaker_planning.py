@@ -103,7 +103,7 @@ def test_a_disk_in_use_that_no_resource_names_is_skipped_on_both_nodes(lab):
     assert promote(lab, other) == {}
 
 
-def test_a_move_is_refused_if_and_only_if_promote_has_said_so(lab):
+def test_a_move_is_refused_if_and_only_if_promote_has_predicted_it(lab):
     active, standby = roles(lab)
     assert promote(lab, active) == promote(lab, standby) == {}
     with moved(lab, active):
@@ -135,7 +135,7 @@ def test_doctor_names_a_ttl_that_outlasts_the_wait_of_a_start(lab):
         lab.put(node, SETTINGS, before)
 
 
-def test_without_startup_fencing_the_failover_is_refused_as_promote_has_said(lab):
+def test_without_startup_fencing_the_failover_is_refused_as_promote_has_predicted(lab):
     """It comes last, because a node is lost."""
     active, standby = roles(lab)
     active.run("crm_attribute", "--name", "startup-fencing", "--update", "false")

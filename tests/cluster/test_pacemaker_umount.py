@@ -70,7 +70,7 @@ def test_a_plain_umount_has_it_run_on_another_node_if_a_rule_says_so(three_nodes
         active.run("sh", "-c", command)
 
 
-def test_a_program_in_the_way_is_not_left_to_pacemaker(active: Node) -> None:
+def test_a_blocking_program_is_not_left_to_pacemaker(active: Node) -> None:
     """Its agent would kill it."""
     child = active.start("sh", "-c", f"cd {PLACE} && exec sleep 1000")
     wait_for("the program is there", lambda: umount(active, "--plan")["in_the_way"])

@@ -114,7 +114,7 @@ def test_a_start_waits_for_a_container_that_ends(lab):
     assert lab.records(standby) == refusals
 
 
-def test_a_refusal_of_work_by_hand_names_the_way_if_no_other_node_uses_the_disk(lab):
+def test_a_refusal_of_work_by_hand_names_the_remedy_if_no_other_node_uses_the_disk(lab):
     enforce(lab)
     _, standby = roles(lab)
     standby.run("crm_resource", "-r", "fs_lun7", "--meta", "-p", "target-role", "-v", "Stopped")

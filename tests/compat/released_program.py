@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from enforcer.audit.read import reader
-from enforcer.audit.read.view import Record
-from enforcer.audit.sentence import sentence
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.sentence import describe_record
 from enforcer.cli.main import main
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
 from enforcer.model.lease import Holder, Lease
-from enforcer.policy.engine import Decision, Facts, decide, guards, kernel_fstypes
+from enforcer.policy.engine import Decision, PolicyFacts, decide, decide_guard, kernel_fstypes
 from enforcer.policy.parse import load as load_policy
 from enforcer.settings import load as load_settings
 from enforcer.stores.interface import LeaseStore
@@ -90,11 +90,11 @@ def decisions(places: list[str]) -> dict[str, str]:
     found = {}
     for seen_by in ((), ("node-2",)):
         also = f", seen by {seen_by[0]}" if seen_by else ""
-        facts = Facts(frozenset(seen_by))
+        facts = PolicyFacts(frozenset(seen_by))
         for name, intent in requests():
             found[name + also] = _line(decide(policy, intent, facts))
         for name, device in DEVICES.items():
-            entry = guards(policy, device, facts)
+            entry = decide_guard(policy, device, facts)
             guarded = ("audited" if entry.audit else "guarded") if entry.guarded else "free"
             found[f"table: {name}{also}"] = f"{guarded} {errno.errorcode.get(entry.errno, 0)} {entry.rule}".strip()
     types = kernel_fstypes(policy, ["proc", "tmpfs"])
@@ -119,14 +119,16 @@ def settings(name: str, place: str = "") -> dict[str, object]:
     return {"settings": found.as_dict(), "agents": agents, "file": found.file}
 
 
-def read_log(file: str) -> list[Record]:
+def read_log(file: str) -> list[AuditRecord]:
     """Read a log and its rotated files, oldest record first."""
-    return [record for part in reader.parts_of(Path(file), True, reader.ALL) for record in part.records(reader.ALL)]
+    return [
+        record for part in reader.parts_to_read(Path(file), True, reader.ALL) for record in part.records(reader.ALL)
+    ]
 
 
 def log(file: str = LOG) -> list[str]:
     """Each record of a log and its rotated files, as a sentence."""
-    return [f"{record.seq} {record.id} {sentence(record)}" for record in read_log(file)]
+    return [f"{record.seq} {record.id} {describe_record(record)}" for record in read_log(file)]
 
 
 async def records(store: LeaseStore, shown: Callable[[Lease], str] | None = None) -> dict[str, object]:

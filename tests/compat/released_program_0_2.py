@@ -24,17 +24,17 @@ from enforcer.daemon.prepare import memory
 from enforcer.daemon.prepare.run import Undo
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId, UseKind
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.intent import Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import Claim, Granted, Handover, HeldLease, Holder, Lease, Liveness
 from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.node import files as lost
 from enforcer.node import identity
-from enforcer.node.named import Named, read_named, write_named
+from enforcer.node.named import NamedLeaseEntry, read_named, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.policy.parse import load as load_policy
-from enforcer.stores.interface import HearsOfUses, LeaseStore
+from enforcer.stores.interface import LeaseStore, ObservesUses
 from enforcer.stores.mount_board import MountBoard
 from enforcer.util.errors import Exit
 
@@ -65,7 +65,7 @@ MOUNTS = (
     ),
     GuardedMount("2e-9", "8:32", "sdc", ("wwn-0x5000c500b",), "xfs", True, (), ""),
 )  # one value a line would hide the difference  # fmt: skip
-PUBLISHED = disk_facts.Published(
+PUBLISHED = disk_facts.PublishedFacts(
     frozenset({"wwn-0x5000c500a", "wwn-0x5000c500c"}),
     frozenset({"scsi-ACME_DISK_1"}),
     {"wwn-0x5000c500a": disk_facts.DiskFacts(1 << 30, "DISK")},
@@ -145,19 +145,23 @@ def audit_records() -> list[dict[str, object]]:
 
 def write_run(place: Path) -> None:
     """Write what the daemons leave for each other, and for their successors."""
-    identity.write_session(place, SessionFacts(17, 5, 30), tiers=Tiers(3.0, 10.0, pauses=True))
+    identity.write_session(place, SessionFacts(17, 5, 30), tiers=FencingTiers(3.0, 10.0, pauses=True))
     lost.write_deadline(place, 90 * 10**9, cut_s=3.0, watchdog_s=10.0)
     lost.write_promises(place, (lost.Promise("8:16", "sdb", ("wwn-a",), ("sdb", "sdc")),), ("wwn-b",))
-    lost.write_beat(place, lost.Beat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "too late", "sdc has no state", True))
-    write_named(place, (Named(NAME, 43, 4711, 123456, "/sys/fs/cgroup/lease-43", True), Named("vip")))
-    MountMemory(place / "mounts.json", "boot-1").keep(MOUNTS)
+    lost.write_heartbeat(
+        place, lost.RevokerHeartbeat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "too late", "sdc has no state", True)
+    )
+    write_named(
+        place, (NamedLeaseEntry(NAME, 43, 4711, 123456, "/sys/fs/cgroup/lease-43", True), NamedLeaseEntry("vip"))
+    )
+    MountMemory(place / "mounts.json", "boot-1").save(MOUNTS)
     undos = (Undo("unit a.service", ("systemctl", "stop", "--", "a.service"), 30.0, True),)
-    kept = memory.Kept("san", "/srv/db", True, (DevNum(8, 17),), ("unit a.service", "lvm data/db"), undos)
+    kept = memory.SavedRun("san", "/srv/db", True, (DevNum(8, 17),), ("unit a.service", "lvm data/db"), undos)
     memory.write(place / memory.FILE, [kept])
-    ReservedLuns(["wwn-*"], place, "boot-1").over("wwn-a")
+    ReservedLuns(["wwn-*"], place, "boot-1").record_in_this_boot("wwn-a")
     swap = GuardedSwap(lambda _dev: True, place)
     swap.was_guarded(DevNum(8, 18))
-    swap.looked(at_everything=True)
+    swap.finish_scan(complete=True)
 
 
 def read_run(place: Path) -> Any:
@@ -170,9 +174,9 @@ def read_run(place: Path) -> Any:
         "deadline": lost.read_deadline(place),
         "promises": lost.read_promises(place),
         "resets": lost.read_resets(place),
-        "beat": lost.read_beat(place),
+        "beat": lost.read_heartbeat(place),
         "named": read_named(place),
-        "mounts": MountMemory(place / "mounts.json", "boot-1").recall(),
+        "mounts": MountMemory(place / "mounts.json", "boot-1").load(),
         "prepared": memory.read(place / memory.FILE),
         "reserved": {lun: reserved.may_be_ours(lun) for lun in ("wwn-a", "wwn-b")},
         "guarded swap": {str(dev): swap.was_guarded(dev) for dev in (DevNum(8, 18), DevNum(8, 19))},
@@ -197,12 +201,12 @@ async def records(store: LeaseStore) -> dict[str, object]:
 
 async def mounts(board: MountBoard) -> Any:
     """What every node has mounted."""
-    return plain(await board.read())
+    return plain(await board.read_mounts())
 
 
 async def conversation(store: LeaseStore) -> list[object]:
     """Make node-1's calls to an external store, and return their results. node-2 has offered it VOLUME."""
-    assert isinstance(store, HearsOfUses)
+    assert isinstance(store, ObservesUses)
     said: list[object] = []
 
     async def take(*claims: Claim) -> int:
@@ -222,7 +226,7 @@ async def conversation(store: LeaseStore) -> list[object]:
     own = Claim(ResourceId.parse("wwn-0x5000c500f/lv-y"), Mode.CW, ((2048, 100),))
     await take(own)
     token = await take(dataclasses.replace(own, extents=((2048, 200),)))
-    await store.in_use(frozenset({own.resource}))
+    await store.notify_in_use(frozenset({own.resource}))
     await store.release(frozenset({own.resource}), token)
     await store.fence_confirm("node-3", "boot-of-node-3", "root on node-1", force=True)
     await take(Claim(resource_of(NAME)))

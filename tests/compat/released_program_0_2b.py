@@ -16,7 +16,7 @@ from released_program_0_2 import holder, lease, mounts, plain
 from enforcer.daemon.base import lock
 from enforcer.daemon.hotplug import multipathd
 from enforcer.daemon.reservations.map_paths import MapPaths
-from enforcer.daemon.usage.lent_flags import LentFlags
+from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Holder
@@ -24,12 +24,12 @@ from enforcer.node import files as lost
 from enforcer.node.machine import Machine
 from enforcer.node.removals import read_removals
 from enforcer.storage.identity.map_memory import MapMemory
-from enforcer.storage.identity.stack import Kind, Layer
-from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.storage.identity.stack import DeviceLayer, LayerKind
+from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.external.retired import RetiredNodes
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.kubernetes.mark import read_mark
-from enforcer.stores.kubernetes.objects import Objects
+from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, NodeSession, StoreState
 from enforcer.stores.rosters import HasRosters
 
@@ -58,7 +58,7 @@ async def records(store: LeaseStore) -> dict[str, object]:
     """Everything that a lease store tells."""
     said = await second.records(store)
     if isinstance(store, HasRosters):
-        said["rosters"] = plain(dict(await store.rosters().all()))
+        said["rosters"] = plain(dict(await store.rosters().read_all()))
     return said
 
 
@@ -67,22 +67,22 @@ async def kubernetes_objects(items: list[Any]) -> Any:
     said = {}
     for kind, (key, read) in KUBERNETES_KINDS.items():
         api = Mock(items=AsyncMock(return_value=[item for item in items if item["kind"] == kind]))
-        for stored in await Objects(api, kind, key).all():
+        for stored in await ObjectClient(api, kind, key).all():
             fields = plain(read(stored))
             fields.pop("stored", None)  # the object itself
             said[f"{kind} {stored.of}"] = fields
     return said
 
 
-def multipath_map(root: Path) -> Layer:
+def multipath_map(root: Path) -> DeviceLayer:
     """The map whose LUN the daemon remembers."""
-    return Layer(DevNum(253, 3), "dm-3", root / "sys/block/dm-3", Kind.MULTIPATH, dm_uuid="mpath-35000c500a")
+    return DeviceLayer(DevNum(253, 3), "dm-3", root / "sys/block/dm-3", LayerKind.MULTIPATH, dm_uuid="mpath-35000c500a")
 
 
-def lent_flags(root: Path, disks: Any) -> LentFlags:
+def lent_flags(root: Path, disks: Any) -> TemporaryReadOnlyFlags:
     """The flags on a node where nothing uses LENT."""
     devices = SimpleNamespace(known={LENT.dev: SimpleNamespace(device=LENT)})
-    return LentFlags(devices, SimpleNamespace(permitted=lambda _: 0), (), disks, root / "run")
+    return TemporaryReadOnlyFlags(devices, SimpleNamespace(permitted_count=lambda _: 0), (), disks, root / "run")
 
 
 def read_files(root: Path) -> Any:
@@ -93,20 +93,20 @@ def read_files(root: Path) -> Any:
     retired = RetiredNodes(state / "external-retired.json")
     retired.load()
     disks = AsyncMock()
-    asyncio.run(lent_flags(root, disks).take_back_unused())
+    asyncio.run(lent_flags(root, disks).clear_unused())
     said = {
         "earlier boots": machine.holder.after,
         "former names": machine.former_names,
-        "etcd cluster": SameCluster(Mock(), state, "c/1").known,
+        "etcd cluster": VerifyingClient(Mock(), state, "c/1").known,
         "kubernetes mark": read_mark(state)._asdict(),
         "retired": retired.entries,
-        "beat": lost.read_beat(run),
+        "beat": lost.read_heartbeat(run),
         "starting": lost.read_starting(run, 4711),
         "removals": read_removals(run),
         "map": MapMemory(run / "maps").recall(multipath_map(root)),
         "withheld paths": sorted(MapPaths(Mock(), Mock(), run, Mock()).withheld),
         "flags taken back": [str(call.args[1]) for call in disks.ask.await_args_list],
         "killed": lock.killed(run),
-        "multipathd was refused": (run / multipathd.DUE).exists(),
+        "multipathd was refused": (run / multipathd.DUE_FILE).exists(),
     }
     return plain(said)

@@ -17,7 +17,7 @@ from released_program_0_2 import arguments, exit_codes, holder, lease, mounts, p
 from released_program_0_2b import CLEAN
 
 from enforcer.daemon.leases.release.release_notices import entry_in_notes
-from enforcer.health.peers import peers_of
+from enforcer.health.peers import peers_from_records
 from enforcer.model.disks.volumes import WISHES
 from enforcer.node.files import read_armed
 from enforcer.node.keeper_state import read_state
@@ -54,7 +54,7 @@ def log() -> list[str]:
 
 async def records(store: LeaseStore) -> dict[str, object]:
     """Everything that a lease store tells, with the state of each node, and the leases that a note lists."""
-    states = {peer.node: peer.state for peer in peers_of(await store.nodes()) if peer.state}
+    states = {peer.node: peer.state for peer in peers_from_records(await store.nodes()) if peer.state}
     wishes = [held.lease for held in await store.leases(WISHES)]
     entries = {str(held.lease.resource): entry_in_notes(held.lease, wishes) for held in await store.leases()}
     leaving = {resource: entry for resource, entry in entries.items() if entry}
@@ -82,7 +82,7 @@ def read_files(root: Path) -> Any:
     """Everything that the new files of the run and state directories below ``root`` say to the next daemon."""
     known = settings_of(root)
     with on_its_machine():
-        kept = membership.in_force(Settings(paths=known.paths, store=replace(known.store, cluster="other")))
+        kept = membership.apply_membership(Settings(paths=known.paths, store=replace(known.store, cluster="other")))
     said = {
         "remembered": {section: kept.as_dict()[section] for section in ("node", "store", "lost")},
         "obstacle": membership.obstacle(kept),

@@ -21,7 +21,7 @@ from released_program_0_4 import ASKING, CLEAN, LOG, kubernetes_objects, log, ru
 from enforcer.install.package import detach_command
 from enforcer.model.disks.disk_facts import LEFT
 from enforcer.settings import load as load_settings
-from enforcer.stores.interface import FindsUses, LeaseStore
+from enforcer.stores.interface import FindsUnleasedUses, LeaseStore
 
 __all__ = [
     "ASKING", "CLEAN", "LOG", "arguments", "exit_codes", "holder", "kubernetes_objects", "lease", "log", "mounts",
@@ -45,7 +45,7 @@ async def records(store: LeaseStore) -> dict[str, object]:
     """Everything that a lease store tells, with the nodes that have left, and the uses that a search finds."""
     said = await fifth.records(store)
     said["left"] = sorted(record.holder.node for record in await store.nodes() if LEFT in record.luns)
-    if isinstance(store, FindsUses):
+    if isinstance(store, FindsUnleasedUses):
         said["used"] = {lun: await store.has_unleased_uses([lun]) for lun in (*USED, "wwn-0x5000c500a")}
     return said
 

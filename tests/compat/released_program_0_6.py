@@ -20,8 +20,8 @@ from enforcer.boot.fstab import layers
 from enforcer.boot.hold import listing, plan
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.reporting.earlier_runs import used_numbers
-from enforcer.daemon.reservations.comparison import Comparison
-from enforcer.daemon.reservations.hidden_paths import HiddenPaths, noted_luns
+from enforcer.daemon.reservations.comparison import KeyComparison
+from enforcer.daemon.reservations.hidden_paths import HiddenPaths, luns_with_hidden_paths
 from enforcer.daemon.usage.replica_flags import ReplicaFlags
 from enforcer.linux.switch import is_off
 from enforcer.model.disks.disk_facts import MOVED
@@ -31,8 +31,8 @@ from enforcer.node import former_names, guarantee_offer
 from enforcer.node.no_gate import DISARMED
 from enforcer.storage.reservations.missed_keys import MissedKeys
 from enforcer.stores.interface import LeaseStore
-from enforcer.stores.kubernetes.looks import _WholeLook
-from enforcer.stores.kubernetes.objects import Objects
+from enforcer.stores.kubernetes.looks import _FullSnapshot
+from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import NodeSession
 
 __all__ = [
@@ -48,10 +48,10 @@ BOOT = "boot-of-node-1"
 RUN, STATE, INBOX = "run/enforcer", "state", "log"  # below the root of the sample node
 GUESTS_LUN = "scsi-QEMU_disk/1"
 PLACES = (  # of devices, for the hold's verdicts
-    listing.Place("3600140510000000000000000000000a1/0/fc"),
-    listing.Place("3600140510000000000000000000000a2/1/fc"),
-    listing.Place("3600140510000000000000000000000a1/0/fc", "0b7e4a52-6c1d-4f3e-9a80-5d2c7e1f4b36"),
-    listing.Place("ACME_LOCAL_1/0/ata"),
+    listing.DeviceKeys("3600140510000000000000000000000a1/0/fc"),
+    listing.DeviceKeys("3600140510000000000000000000000a2/1/fc"),
+    listing.DeviceKeys("3600140510000000000000000000000a1/0/fc", "0b7e4a52-6c1d-4f3e-9a80-5d2c7e1f4b36"),
+    listing.DeviceKeys("ACME_LOCAL_1/0/ata"),
 )
 
 
@@ -69,23 +69,23 @@ async def records(store: LeaseStore) -> dict[str, object]:
 async def kubernetes_objects(items: list[Any]) -> Any:
     """Read objects as the API server has listed them, with the other names of retired nodes."""
     api = Mock(items=AsyncMock(return_value=[item for item in items if item["kind"] == "NodeSession"]))
-    sessions = [NodeSession.read(stored) for stored in await Objects(api, "NodeSession", "node").all()]
-    retired = {each.holder.node: each.luns for each in _WholeLook.retired(Mock(records=(), sessions=sessions))}
+    sessions = [NodeSession.read(stored) for stored in await ObjectClient(api, "NodeSession", "node").all()]
+    retired = {each.holder.node: each.luns for each in _FullSnapshot.retired_nodes(Mock(records=(), sessions=sessions))}
     return {**await sixth.kubernetes_objects(items), "retired": plain(retired)}
 
 
-def comparison(run_dir: Path) -> Comparison:
+def comparison(run_dir: Path) -> KeyComparison:
     """The keys of other nodes that this boot has seen."""
-    return Comparison(Mock(me=Mock(boot_id=BOOT)), Mock(), Mock(), Mock(place=run_dir), Mock(), Mock())
+    return KeyComparison(Mock(me=Mock(boot_id=BOOT)), Mock(), Mock(), Mock(place=run_dir), Mock(), Mock())
 
 
 def _hold(root: Path) -> dict[str, object]:
-    held, stored = listing.parse((root / listing.LIST).read_text()), layers.stored(root)
+    held, stored = listing.parse((root / listing.LIST).read_text()), layers.read_file(root)
     return {
         "list": held,
         "verdicts": [held.verdict(place) for place in PLACES],
         "lines": layers.read(root),
-        "memory": plan.memory_from(stored)._asdict(),
+        "memory": plan.parse_memory(stored)._asdict(),
         "waiting": stored["waiting"],
         "managed": stored["managed"],
     }
@@ -94,21 +94,21 @@ def _hold(root: Path) -> dict[str, object]:
 def read_files(root: Path) -> Any:
     """Everything that the new files below ``root`` say to the next daemon. It changes them."""
     run_dir, notes = root / RUN, []
-    inbox.empty(root / INBOX, notes.append)
-    replicas = ReplicaFlags(Mock(), Mock(), Mock(), Mock(), run_dir)._noted
+    inbox.drain(root / INBOX, notes.append)
+    replicas = ReplicaFlags(Mock(), Mock(), Mock(), Mock(), run_dir)._recorded
     said = {
         "hold": _hold(root),
         "outdated": [*OutdatedStacks(run_dir / "outdated.json", BOOT)],
         "outdated in another boot": [*OutdatedStacks(run_dir / "outdated.json", "boot-2")],
         "notes of commands": notes,
         "former names": former_names.former_names(run_dir),
-        "allowed promises": guarantee_offer._noted(run_dir),
+        "allowed promises": guarantee_offer._read_allowed(run_dir),
         "a promise is held": lost._read_held(run_dir),
         "event numbers": used_numbers(run_dir),
         "missed keys": sorted(MissedKeys(root / STATE).pairs),
         "seen keys": sorted(comparison(run_dir)._seen),
-        "hidden paths": noted_luns(run_dir),
-        "several paths": HiddenPaths(Mock(lun=GUESTS_LUN), run_dir)._several.exists(),
+        "hidden paths": luns_with_hidden_paths(run_dir),
+        "several paths": HiddenPaths(Mock(lun=GUESTS_LUN), run_dir)._several_paths_file.exists(),
         "replicas": {str(dev): generation for dev, generation in replicas.items()},
         "switched off": [is_off(root), (run_dir / DETACHED).exists(), (run_dir / DISARMED).exists()],
     }

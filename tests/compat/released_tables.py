@@ -18,7 +18,7 @@ def layout() -> dict[str, Any]:
     enums = (each for each in vars(abi).values() if isinstance(each, type) and issubclass(each, IntEnum | IntFlag))
     return {
         "abi": abi.ABI,
-        "shared": list(upgrade.SHARED),
+        "shared": list(upgrade.SHARED_TABLES),
         "structs": {name: _fields(mirror) for name, mirror in abi.MIRRORS.items()},
         "numbers": {
             **{f"{enum.__name__}.{name}": int(value) for enum in enums for name, value in enum.__members__.items()},

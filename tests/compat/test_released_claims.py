@@ -10,17 +10,17 @@ import sys
 import pytest
 from released_versions import V0_6, unpacked
 
-from enforcer.daemon.claims.stored import ClaimFile, Stored, Writer
-from enforcer.model.disks.disk_claims import Claim
-from enforcer.model.disks.disk_facts import Published
+from enforcer.daemon.claims.stored import ClaimFile, ClaimFileOwner, StoredClaims
+from enforcer.model.disks.disk_claims import ClaimKind
+from enforcer.model.disks.disk_facts import PublishedFacts
 
 SAMPLE = (
     '{"schema": 1, "node": "node-1", "hardware": "4c4c45", "boot_id": "one", "lasting": ["wwn-a"],'
     ' "of_boot": ["wwn-b"], "contents": {"wwn-a": ["/dev/sdb", "3f0c8a52"]}, "listed": {"wwn-c": ["node-2"]},'
     ' "upgraded": ["wwn-a"]}\n'
 )
-STORED = Stored({"wwn-a"}, {"wwn-b"}, {"wwn-a": {"/dev/sdb", "3f0c8a52"}}, {"wwn-c": {"node-2"}}, {"wwn-a"})
-ME = Writer("node-1", "4c4c45", "one")
+STORED = StoredClaims({"wwn-a"}, {"wwn-b"}, {"wwn-a": {"/dev/sdb", "3f0c8a52"}}, {"wwn-c": {"node-2"}}, {"wwn-a"})
+ME = ClaimFileOwner("node-1", "4c4c45", "one")
 _COMPARE = """
 import sys
 from enforcer.model import disk_facts
@@ -47,10 +47,10 @@ def test_the_next_boot_has_only_the_lasting_claims(tmp_path, other):
 
 @pytest.mark.parametrize("text", ["", "[]", SAMPLE[:60], SAMPLE.replace('["wwn-a"]', "7")])
 def test_a_damaged_file_makes_no_disk_private(tmp_path, text):
-    assert read(tmp_path / "file", text) == Stored()
+    assert read(tmp_path / "file", text) == StoredClaims()
 
 
 def test_0_6_takes_claims_neither_for_a_disk_nor_for_its_size(tmp_path):
     luns = frozenset({"wwn-a", "wwn-b"})
-    records = (" ".join(Published(luns, claims=each).entries()) for each in ({"wwn-a": Claim.LASTING}, None))
+    records = (" ".join(PublishedFacts(luns, claims=each).entries()) for each in ({"wwn-a": ClaimKind.LASTING}, None))
     subprocess.run([sys.executable, "-S", "-c", _COMPARE, *records], cwd=unpacked(V0_6, tmp_path), check=True)

@@ -88,7 +88,7 @@ def test_the_helper_of_a_running_keeper_takes_the_settings_file() -> None:
     with (
         patch.dict(sys.modules),
         patch.object(sys, "argv", ["", "/etc/other.toml"]),
-        patch("enforcer.settings.for_repair", side_effect=SystemExit) as load,
+        patch("enforcer.settings.load_for_repair", side_effect=SystemExit) as load,
         pytest.raises(SystemExit),
     ):
         sys.modules.pop("enforcer.daemon._gate_gone", None)  # runpy warns of a module that is loaded already

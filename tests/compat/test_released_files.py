@@ -40,14 +40,14 @@ from released_versions import (
 from enforcer import settings
 from enforcer.audit import log_file
 from enforcer.cli.planning import this_node
-from enforcer.daemon.reconcile.neighbours import recall
+from enforcer.daemon.reconcile.neighbours import load_seen_luns
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder
 from enforcer.node import boot_terms
 from enforcer.node import files as lost
 from enforcer.node.identity import read_session, read_tiers
-from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.stores.external.store import ExternalStore
 from enforcer.stores.highest_tokens import HighestTokens
@@ -104,7 +104,7 @@ def in_samples(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Where and how the released version was asked."""
     monkeypatch.chdir(SAMPLES)
     monkeypatch.setenv("COLUMNS", "200")
-    monkeypatch.setattr(this_node, "look", lambda _socket: this_node.ThisNode((), None))  # not this machine's disks
+    monkeypatch.setattr(this_node, "scan", lambda _socket: this_node.NodeSnapshot((), None))  # not this machine's disks
     with monkeypatch.context() as here:
         here.setenv("TZ", "UTC")
         time.tzset()
@@ -152,7 +152,7 @@ def test_rules_have_the_steps_and_commands_that_they_had(version: Version) -> No
 
 
 @each("name", lambda version: version.program.SETTINGS)
-def test_settings_say_what_they_said(version: Version, name: str) -> None:
+def test_settings_keep_their_meaning(version: Version, name: str) -> None:
     before = version.answers["settings"][name]
     assert still(version.program.settings(name), before) == before
 
@@ -229,21 +229,21 @@ def test_a_command_understands_the_released_daemon(version: Version, command: st
 def test_the_daemons_understand_each_other_while_one_of_them_is_older() -> None:
     run = SAMPLES / "run"
     assert read_session(run) == (SessionFacts(lease_id=17, create_revision=5, ttl_s=30), "")
-    assert read_tiers(run) == Tiers(3.0, 10.0)
-    deadline, beat = lost.read_deadline(run), lost.read_beat(run)
+    assert read_tiers(run) == FencingTiers(3.0, 10.0)
+    deadline, beat = lost.read_deadline(run), lost.read_heartbeat(run)
     assert deadline is not None and (deadline.stop_ns, deadline.cut_s, deadline.watchdog_s) == (90 * 10**9, 3.0, 10.0)
     assert lost.read_promises(run) == (lost.Promise("8:16", "sdb", ("wwn-a",), ("sdb", "sdc")),)
     assert lost.read_resets(run) == ("wwn-b",)
-    assert beat == lost.Beat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "", "sdc has no state")
+    assert beat == lost.RevokerHeartbeat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "", "sdc has no state")
 
 
-def test_the_files_that_0_2_leaves_in_the_run_directory_say_what_they_said(tmp_path: Path) -> None:
+def test_the_files_that_0_2_leaves_in_the_run_directory_keep_their_meaning(tmp_path: Path) -> None:
     before = V0_2.answers["run"]
     assert still(V0_2.program.read_run(shutil.copytree(V0_2.place / "run", tmp_path / "run")), before) == before
 
 
 @since_0_2b
-def test_the_files_that_a_version_added_say_what_they_said(version: Version, tmp_path: Path) -> None:
+def test_the_files_that_a_version_added_keep_their_meaning(version: Version, tmp_path: Path) -> None:
     before = version.answers["files"]
     assert (
         still(version.program.read_files(shutil.copytree(version.place / "node", tmp_path / "node")), before) == before
@@ -251,7 +251,7 @@ def test_the_files_that_a_version_added_say_what_they_said(version: Version, tmp
 
 
 @each("name", lambda version: (name for name in version.answers["records"] if name.startswith("kubernetes-")))
-def test_the_kubernetes_objects_say_what_they_said(version: Version, name: str) -> None:
+def test_the_kubernetes_objects_keep_their_meaning(version: Version, name: str) -> None:
     before = version.answers["records"][name]
     now = asyncio.run(version.program.kubernetes_objects(version.load(f"stores/{name}.json")))
     assert still(now, before) == before
@@ -272,7 +272,7 @@ def test_the_files_in_the_run_directory_are_written_as_the_daemons_of_0_2_read_t
 def test_the_terms_are_written_and_locked_as_the_daemons_of_0_5_expect(tmp_path: Path) -> None:
     """A keeper of 0.5.0 may run on beside today's daemon."""
     written = settings.parse((V0_5.place / "settings/eviction.toml").read_bytes())
-    boot_terms.for_daemon(replace(written, paths=replace(written.paths, run_dir=str(tmp_path))))
+    boot_terms.settle_daemon_terms(replace(written, paths=replace(written.paths, run_dir=str(tmp_path))))
     now, before = json.loads((tmp_path / "terms.json").read_text()), V0_5.load("node/run/terms.json")
     assert still(now, before) == before
     assert {"terms.lock", "no-lease-in-etcd"} <= {file.name for file in tmp_path.iterdir()}
@@ -363,7 +363,7 @@ def test_the_etcd_cluster_that_held_the_leases_is_still_known(version: Version, 
 
     shutil.copy(version.place / "stores/etcd-cluster.json", tmp_path)
     with pytest.raises(StoreUnavailable, match="another etcd cluster"):
-        asyncio.run(SameCluster(Other(), tmp_path, "c/1").call("/kv/range", {}, budget_s=LONG_S))
+        asyncio.run(VerifyingClient(Other(), tmp_path, "c/1").call("/kv/range", {}, budget_s=LONG_S))
 
 
 @each_version
@@ -374,7 +374,9 @@ def test_it_is_still_known_which_other_nodes_see_a_lun(version: Version) -> None
         told.update(seen)
 
     asyncio.run(
-        recall(SimpleNamespace(classifier=SimpleNamespace(set_seen_by=hear)), version.place / "stores/seen.json")
+        load_seen_luns(
+            SimpleNamespace(classifier=SimpleNamespace(set_seen_by=hear)), version.place / "stores/seen.json"
+        )
     )
     assert told == {lun: {"node-2"} for lun in version.load("stores/seen.json")} != {}
 
@@ -398,7 +400,7 @@ def test_the_highest_tokens_are_remembered(version: Version, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("schema", [1, 2])
-def test_a_peer_of_0_2_hears_the_same_lines_and_is_understood(schema: int, tmp_path: Path) -> None:
+def test_a_peer_of_0_2_receives_the_same_lines_and_is_understood(schema: int, tmp_path: Path) -> None:
     """The requests must be equal, because a peer may refuse keys that it does not know."""
     before, heard = V0_2.load(f"stores/external-schema-{schema}.json"), []
 

@@ -8,9 +8,9 @@ import sys
 
 from released_versions import V0_6, unpacked
 
-from enforcer.boot.fstab.homes import Home
+from enforcer.boot.fstab.homes import HomeNote
 from enforcer.daemon.homes import ranks
-from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.disk_facts import PublishedFacts
 
 _COMPARE = """
 import sys
@@ -21,6 +21,6 @@ assert disk_facts.read(sys.argv[1].split()) == disk_facts.read(sys.argv[2].split
 
 
 def test_0_6_takes_a_rank_neither_for_a_disk_nor_for_its_size(tmp_path):
-    homes = ranks.entries({"3f1c0a9be277": Home("", "", 42), "123456789012": Home("", "", 0)})
-    records = (" ".join(Published(frozenset({"wwn-a"}), homes=each).entries()) for each in (homes, frozenset()))
+    homes = ranks.entries({"3f1c0a9be277": HomeNote("", "", 42), "123456789012": HomeNote("", "", 0)})
+    records = (" ".join(PublishedFacts(frozenset({"wwn-a"}), homes=each).entries()) for each in (homes, frozenset()))
     subprocess.run([sys.executable, "-S", "-c", _COMPARE, *records], cwd=unpacked(V0_6, tmp_path), check=True)

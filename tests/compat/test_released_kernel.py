@@ -32,7 +32,7 @@ def source(version: Version, tmp_path: Path) -> Path:
 def test_the_released_tables_are_understood(version: Version, number: int) -> None:
     before = version.load("tables.json")
     assert upgrade.OLDEST_ABI <= before["abi"] == number <= abi.ABI
-    assert set(before["shared"]) <= set(upgrade.SHARED)
+    assert set(before["shared"]) <= set(upgrade.SHARED_TABLES)
 
 
 @_each_build

@@ -31,9 +31,9 @@ def with_state_in(place: Path, file: str) -> settings.Settings:
 @pytest.mark.parametrize(("file", "name"), NAMES.items())
 def test_the_sample_of_the_policy_is_read_and_written_again_as_it_is(tmp_path, file, name):
     (tmp_path / name).write_text(SAMPLE)
-    recalled = last_policy.recall(with_state_in(tmp_path, file))
-    assert recalled == parse.of_contents(FILES, generation=1) and recalled.defaults.multi_attached == "lease"
-    last_policy.keep(with_state_in(tmp_path / "new", file), FILES)
+    recalled = last_policy.load(with_state_in(tmp_path, file))
+    assert recalled == parse.from_contents(FILES, generation=1) and recalled.defaults.multi_attached == "lease"
+    last_policy.save(with_state_in(tmp_path / "new", file), FILES)
     assert (tmp_path / "new" / name).read_text() == SAMPLE
 
 
@@ -42,7 +42,7 @@ def test_the_copy_of_the_settings_is_the_file_itself_under_a_hidden_name(tmp_pat
     file, copy = tmp_path / "enforcer.toml", tmp_path / ".enforcer.toml.last"
     file.touch(0o644)
     file.write_text(text)
-    settings.keep_copy(str(file))
+    settings.save_copy(str(file))
     assert copy.read_text() == text
     file.write_text("[nod")
-    assert settings.for_start(file).node.name == "node-1"
+    assert settings.load_for_start(file).node.name == "node-1"

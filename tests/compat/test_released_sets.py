@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from enforcer.stores.sanlock.records import Records, load
+from enforcer.stores.sanlock.records import SanlockRecords, load
 
 SAMPLE = (
     b'{"fenced":[],"leases":[{"facts":{"kind":"swap"},"guarantee":"none","holder":["node-1","one","s1"],"mode":"EX",'
@@ -19,4 +19,4 @@ def test_the_sample_has_two_uses_and_is_written_again_as_it_is():
     records = load(SAMPLE)
     first, second, third = records.leases
     assert first.use != second.use == third.use
-    assert Records(records.leases, turns=records.turns).dump() == SAMPLE
+    assert SanlockRecords(records.leases, last_grants=records.last_grants).dump() == SAMPLE

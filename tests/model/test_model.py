@@ -47,7 +47,7 @@ def test_a_state_is_the_same_whatever_its_revisions_are_called() -> None:
     assert canonical(free(0)) == free(0)
 
 
-def test_a_violation_is_told_as_a_time_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_violation_is_printed_as_a_time_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert model.main(["--break", "guard-not-attached"]) == 0
     told = capsys.readouterr().out
     assert "    1  node-2: an open that nobody asked about passes the guard\n" in told

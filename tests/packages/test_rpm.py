@@ -137,7 +137,7 @@ def test_no_bytecode_outlives_an_upgrade_or_the_removal(package: str, root: Path
 
 
 @pytest.mark.parametrize(("failing", "status"), [("reboot-notice", 0), ("configure", 1)])
-def test_it_tells_of_a_reboot_after_a_good_setup(package: str, root: Path, failing: str, status: int) -> None:
+def test_it_reports_a_needed_reboot_after_a_good_setup(package: str, root: Path, failing: str, status: int) -> None:
     python = root / HOME / "bin/python3"
     python.write_text(f'#!/bin/sh\necho "$4"\n[ "$4" != {failing} ]\n')
     text = run(*rpm(root, "-qp", "--qf", "%{POSTTRANS}", package)).replace(f"/{HOME}", str(root / HOME))

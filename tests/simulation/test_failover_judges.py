@@ -79,7 +79,7 @@ def test_a_new_lease_must_promise_what_the_settings_say():
     def breaks(site):
         run_dir = site.nodes[0].boot.host.root / "run"
         site.nodes[0].boot.users.spawn(
-            lambda: files.write_beat(run_dir, files.Beat(boot_ns() + 10**12, 0, unable="no"))
+            lambda: files.write_heartbeat(run_dir, files.RevokerHeartbeat(boot_ns() + 10**12, 0, unable="no"))
         )
         site.judges.warning = lambda *_: None  # it would complain first
         hold_drill(site, Drill("move"))
@@ -87,7 +87,7 @@ def test_a_new_lease_must_promise_what_the_settings_say():
     assert _judges(breaks, takeover="cut") == ["no-promise"]
 
 
-def test_a_look_must_start_no_takeover():
+def test_a_probe_must_start_no_takeover():
     def breaks(site):
         def open_as_dd(task, device, real=site.nodes[1].boot.kernel.open, **_):
             task.comm = "dd"
@@ -144,7 +144,7 @@ def test_a_writer_with_the_promise_of_a_reservation_must_have_one():
 def test_the_guard_must_stop_new_uses_before_the_session_can_end():
     def breaks(site):
         gate = site.nodes[0].boot.kernel.gate
-        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=gate.deadline_ns() + 10**8))
+        gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=gate.deadline_ns() + 10**8))
         site.judges.check()
 
     assert _judges(breaks) == ["late-deadline"]

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from enforcer.kernel.abi import Guard, GuardState
+from enforcer.kernel.abi import GuardState, GuardTableEntry
 from tools.simulation import runs
 from tools.simulation.machine.block import File
 from tools.simulation.machine.uses import Use
@@ -90,7 +90,7 @@ def unchecked(site):
     Use(site, Step("open", 1, disk=1))
     assert until(lambda: site.etcd.records(f"res/{site.luns[1].name}"), 1, every_s=0.0001)
     kernel = site.nodes[1].boot.kernel
-    kernel.gate.tables.guard.put(kernel.block.disks()[1].dev.to_kernel(), Guard(state=GuardState.LIVE))
+    kernel.gate.tables.guard.put(kernel.block.disks()[1].dev.to_kernel(), GuardTableEntry(state=GuardState.LIVE))
 
 
 def foreign_mark(site):
@@ -160,7 +160,7 @@ def test_a_failure_shrinks_to_the_steps_that_it_needs():
 
 
 @pytest.mark.parametrize(("after_s", "judges"), [(0.1, []), (5, ["exception"])])
-def test_a_power_cut_blames_a_failed_task_only_if_its_owner_has_had_time_to_look(after_s, judges):
+def test_a_power_cut_blames_a_failed_task_only_if_its_owner_has_had_time_to_check(after_s, judges):
     async def fail():
         raise OSError("nobody has looked yet")
 

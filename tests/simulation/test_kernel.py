@@ -82,8 +82,8 @@ class _Node:
 
     def _ledger(self):
         get = self._gate.tables.ledger.get
-        counts = {each.dev: get(each.dev.to_kernel()) or abi.Ledger() for each in self._devices.values()}
-        return {dev: abi.Ledger.from_buffer_copy(each) for dev, each in counts.items()}
+        counts = {each.dev: get(each.dev.to_kernel()) or abi.LedgerEntry() for each in self._devices.values()}
+        return {dev: abi.LedgerEntry.from_buffer_copy(each) for dev, each in counts.items()}
 
     def do(self, call):
         entry = record.Entry(call, {each.dev: name for name, each in self._devices.items()}, self._ledger())
@@ -168,12 +168,12 @@ def test_the_simulated_gate_gives_the_verdicts_of_the_c_code(tmp_path):
     device = Device("sda", DevNum(8, 0), None)
     some = [(0, flag) for flag in (GuardFlag.AUDIT, GuardFlag.DEADLINE, GuardFlag.CLUSTER, GuardFlag.WAIVER)]
     fields = itertools.product(GuardState, map(sum, itertools.product(*some)), (0, -30))
-    entries = [None, *(abi.Guard(state=state, flags=flags, error=error) for state, flags, error in fields)]
+    entries = [None, *(abi.GuardTableEntry(state=state, flags=flags, error=error) for state, flags, error in fields)]
     for entry, allows, deadline_ns in itertools.product(entries, (0, 1), (0, 1 << 62)):
         gate = Gate([], Conditions(), lambda: None)
         gate.enforces = True
         gate.tables.configure(unknown_allow=allows)
-        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=deadline_ns))
+        gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=deadline_ns))
         if entry:
             gate.tables.guard.put(device.dev.to_kernel(), entry)
         real.set(entry and ctypes.byref(entry), allows, ctypes.c_uint64(deadline_ns))

@@ -6,8 +6,8 @@ from __future__ import annotations
 from enforcer.cli.views import headline
 from enforcer.health import own, peers, standby
 from enforcer.model.findings import Finding, finding
-from enforcer.model.node_state import Guard, LunGuard, NodeState
-from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.node_state import GuardLevel, LunGuard, NodeState
+from enforcer.model.obstacles import Obstacle, ObstacleCause
 
 LUN = "wwn-0x5000c50015ea71ac"
 WELL = {
@@ -18,7 +18,7 @@ WELL = {
     "keeper": {"alive": True},
 }
 SQLITE = {"kind": "sqlite", "reachable": True}
-OBSTACLE = Obstacle(LUN, "node-1", Cause.POLICY, "on node-2, rule keep-off refuses it", use="/srv/db")
+OBSTACLE = Obstacle(LUN, "node-1", ObstacleCause.POLICY, "on node-2, rule keep-off refuses it", use="/srv/db")
 # Each changes the status of a node that is well.
 FAULTS = (
     {"enforcing": False},
@@ -127,22 +127,22 @@ WORDED = (
 )
 
 
-def _peer(node: str, guard: Guard, *, live: bool = True) -> peers.Peer:
-    return peers.Peer(node, live, luns=frozenset({LUN}), state=NodeState("", guards={LUN: LunGuard(guard)}))
+def _peer(node: str, guard: GuardLevel, *, live: bool = True) -> peers.PeerNode:
+    return peers.PeerNode(node, live, luns=frozenset({LUN}), state=NodeState("", guards={LUN: LunGuard(guard)}))
 
 
 def findings() -> list[Finding]:
-    guards, records = _peer("node-1", Guard.ENFORCE), _peer("node-2", Guard.AUDIT)
-    others = [records, _peer("node-3", Guard.ENFORCE, live=False), peers.Peer("node-4", live=True)]
+    guards, records = _peer("node-1", GuardLevel.ENFORCE), _peer("node-2", GuardLevel.AUDIT)
+    others = [records, _peer("node-3", GuardLevel.ENFORCE, live=False), peers.PeerNode("node-4", live=True)]
     return [
-        *(each for fault in FAULTS for each in own.of_status(WELL | fault)),
-        *peers.around(guards, others),
-        *peers.around(records, [guards]),
-        *standby.of_holder([("node-2", [OBSTACLE])], WELL, []),
-        *peers.without_agent([records], ["node-1"]),
+        *(each for fault in FAULTS for each in own.node_findings(WELL | fault)),
+        *peers.findings_for_node(guards, others),
+        *peers.findings_for_node(records, [guards]),
+        *standby.holder_findings([("node-2", [OBSTACLE])], WELL, []),
+        *peers.missing_agent_findings([records], ["node-1"]),
         *(finding(code, message=message) for code, message in WORDED),
     ]
 
 
 def first_line(*found: Finding, status=WELL) -> str:
-    return str(headline.of_answer({**status, "findings": [each.as_json() for each in found]}))
+    return str(headline.node_headline({**status, "findings": [each.as_json() for each in found]}))

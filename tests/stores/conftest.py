@@ -80,7 +80,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sanlock_joining, "POLL_S", 0.1)  # every case on sanlock waits for a join
     monkeypatch.setattr(kubernetes_api, "CALL_S", 30.0)
     monkeypatch.setattr(etcd_access, "LOGIN_TRY_S", 30.0)
-    monkeypatch.setattr(etcd_tls, "LOOK_WAIT_S", 30.0)
+    monkeypatch.setattr(etcd_tls, "REFRESH_WAIT_S", 30.0)
 
 
 @pytest.fixture(scope="session")

@@ -11,8 +11,8 @@ import pytest
 from lab_tls import PASSWORD
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Denied, Holder, Standing
-from enforcer.settings import Store
+from enforcer.model.lease import Claim, Denied, Holder, LeaseStatus
+from enforcer.settings import StoreSettings
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.etcd.session import SessionFacts
@@ -32,7 +32,7 @@ def no_secret_is_logged(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     assert "authorization" not in said.lower()
 
 
-def refusal(store: Store, *, hangs_up: bool = False) -> StoreUnavailable:
+def refusal(store: StoreSettings, *, hangs_up: bool = False) -> StoreUnavailable:
     """The error of a node that etcd does not let in. It comes soon, and also refuses a device.
 
     A member that only ``hangs_up`` may be restarting, so the node tries it for its whole budget.
@@ -48,7 +48,7 @@ def refusal(store: Store, *, hangs_up: bool = False) -> StoreUnavailable:
         me = Holder("n", "b", "s")
         leases = make_etcd_store(access, "test", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
         denied = await leases.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=budget_s)
-        assert denied == Denied(Standing.UNKNOWN, str(told.value), remedy=told.value.hint)
+        assert denied == Denied(LeaseStatus.UNKNOWN, str(told.value), remedy=told.value.hint)
         assert told.value.hint
         assert PASSWORD not in f"{told.value} {told.value.hint} {access!r} {vars(access)}"
         await access.close()
@@ -57,7 +57,7 @@ def refusal(store: Store, *, hangs_up: bool = False) -> StoreUnavailable:
     return asyncio.run(ask())
 
 
-def lets_in(store: Store) -> None:
+def lets_in(store: StoreSettings) -> None:
     async def ask() -> None:
         access = EtcdAccess(store)
         await Etcd(access).read([get_prefix(ROOT)], budget_s=30)

@@ -19,14 +19,14 @@ from lab_node import SECOND, B, disk
 from released_versions import V0_2B, unpacked
 
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
-from enforcer.daemon.kubernetes.driver_maps import DriverMaps
+from enforcer.daemon.kubernetes.driver_maps import DriverMapStage
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.shared_writers import SharedWriters
 from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.requests.stages import resolver
-from enforcer.daemon.usage.lent_flags import LentFlags
+from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
 from enforcer.storage.usage import kubelet_mounts
-from enforcer.stores.kubernetes.workloads.pods import Pods
+from enforcer.stores.kubernetes.workloads.pods import PodLookup
 
 DEVICES = "/var/lib/kubelet/plugins/kubernetes.io/csi/volumeDevices"
 
@@ -42,8 +42,8 @@ class BlockNode:
         self._binds = {}  # by the pod's uid: the path, and the name of the device
         self.node = lab_node.Node(Path(cluster.where) / f"root-of-{self.name}", member.store)
         self.node.add(disk(SECOND, "sdb", B))
-        monkeypatch.setattr(kubelet_mounts, "_number", self._number)
-        monkeypatch.setattr(resolver, "companions", Court(self.node).companions)
+        monkeypatch.setattr(kubelet_mounts, "_device_number", self._number)
+        monkeypatch.setattr(resolver, "find_companions", Court(self.node).companions)
         lab_node.refuse_at_once(monkeypatch)
         self._write_mounts()
         self.start()
@@ -58,12 +58,14 @@ class BlockNode:
         store = node.store = self.member.store
         self._monkeypatch.setattr(lab_node, "ME", self.member.holder)
         node.build()
-        self.pods = Pods(store.api, self.name)
-        flags = LentFlags(node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
+        self.pods = PodLookup(store.api, self.name)
+        flags = TemporaryReadOnlyFlags(
+            node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs
+        )
         stage = PodStage(self.pods.find, node.devices.catalogue, flags, node.disks)
         self.writers = SharedWriters(self.pods, store.questions, node.devices.catalogue, node.leases, node.disks)
         passive = PassiveMaps(node.devices, node.current, node.disks)
-        maps = DriverMaps(self.pods, passive, node.devices, node.leases, node.disks)
+        maps = DriverMapStage(self.pods, passive, node.devices, node.leases, node.disks)
         self.court = Court(
             node,
             pods=replace(NO_PODS, recognise=stage.recognise, share=stage.share, join=self.writers.join, load=maps.load),
@@ -101,7 +103,7 @@ class BlockNode:
     async def judge(self, asked=None):
         """The verdict about a request, by default an open of sdb for writing."""
         self.intent, verdict = await self.court.judging(asked or entry())
-        self.node.leases.taking.permit_over(5)
+        self.node.leases.taking.end_permit(5)
         return verdict
 
     async def map(self, uid, claim="vm", dev=SECOND):

@@ -25,13 +25,13 @@ from lab_waiting import LONG_S
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Denied, Granted, Guarantee, Holder
 from enforcer.node import former_names as node_former_names
-from enforcer.settings import Store
-from enforcer.stores.attendance import Attendance
+from enforcer.settings import StoreSettings
+from enforcer.stores.attendance import ContactTracker
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.external.store import ExternalStore
-from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from enforcer.stores.sanlock.store import SanlockStore
@@ -156,14 +156,14 @@ def external(
 
 def process_of(store: ExternalStore) -> int:
     """The gfs_clusterd that this store has started."""
-    line = store._peer._line
+    line = store._peer._connection
     assert line is not None and line.process is not None
     return line.process.pid
 
 
 async def kill(store: ExternalStore) -> None:
     """SIGKILL to its gfs_clusterd, and back when the store has noticed."""
-    line = store._peer._line
+    line = store._peer._connection
     assert line is not None and line.task is not None
     os.kill(process_of(store), signal.SIGKILL)
     await line.task
@@ -179,7 +179,7 @@ class Cluster:
     watches_s: float = 0  # before a node of etcd may evict: a crash takes no time here either
     nodes: list[Node] = field(default_factory=list)
     disk: Disk | None = None  # of sanlock
-    access: Store | None = None  # [store], for an etcd that wants more than an URL, and for Kubernetes
+    access: StoreSettings | None = None  # [store], for an etcd that wants more than an URL, and for Kubernetes
     cluster: str = field(default_factory=lambda: f"test/{uuid.uuid4().hex}")
     schema: int = 1  # that the next node speaks with an external store
     promises: Guarantee = Guarantee.NONE  # what nodes offer for their next leases, with etcd and sanlock
@@ -223,7 +223,7 @@ class Cluster:
                 guarantee=self._offer,
                 preempts=False,
             )
-            store._snapshots.attendance = Attendance(self.watches_s)
+            store._snapshots.contact = ContactTracker(self.watches_s)
             node = Node(holder, store, client, live)
         if self.disk is None:
             await node.store.open()
@@ -231,17 +231,17 @@ class Cluster:
         return node
 
     async def on_kubernetes(
-        self, holder: Holder, access: Store, *, opens: bool = True, former_names: tuple[str, ...] = ()
+        self, holder: Holder, access: StoreSettings, *, opens: bool = True, former_names: tuple[str, ...] = ()
     ) -> Node:
         """A node that need not wait for the others. Its state directory outlasts its boots."""
-        access, api = replace(access, ttl_s=self.ttl_s), Api(access)
+        access, api = replace(access, ttl_s=self.ttl_s), KubernetesApi(access)
         machine = Path(self.where) / urllib.parse.quote(holder.node, safe="")
         for name in former_names:
             (machine / holder.boot_id).mkdir(parents=True, exist_ok=True)
-            node_former_names.give_up(machine / holder.boot_id, name)
+            node_former_names.add_former_name(machine / holder.boot_id, name)
         live = KubernetesSession(api, access, holder, machine / holder.boot_id, machine)
         store = KubernetesStore(api, holder, access.deadlines(), machine / holder.boot_id, lambda: live.facts)
-        store.standing.join_s = 0
+        store.readiness.join_s = 0
         if opens:
             await live.open()
         return Node(holder, store, session=live)

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from lab_cluster import Cluster, Node, until
 
 from enforcer.model.deadlines import margin_s
-from enforcer.model.lease import Denied, Holder, Liveness, Standing
-from enforcer.settings import Store, StoreKind
+from enforcer.model.lease import Denied, Holder, LeaseStatus, Liveness
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.stores.kubernetes.connection.api import ROOT
 from enforcer.stores.kubernetes.objects import name_of
 from enforcer.stores.kubernetes.sessions import TAINT
@@ -61,7 +61,9 @@ class KubernetesCluster(Cluster):
     def access_of(self, name):
         """A name that no kubelet can have gets the administrator's identity."""
         pem = str(self.plane.kubelet_identity(name) if name_of(name) == name else self.plane.admin)
-        return Store(StoreKind.KUBERNETES, endpoints=(self.plane.url,), ca=str(self.plane.ca), cert=pem, key=pem)
+        return StoreSettings(
+            StoreKind.KUBERNETES, endpoints=(self.plane.url,), ca=str(self.plane.ca), cert=pem, key=pem
+        )
 
     async def boot(self, name, *, boot="", session="s1", after=None, opens=True, former_names=()) -> Node:
         holder = Holder(name, boot or f"boot-of-{name}", session, after)
@@ -83,7 +85,7 @@ class KubernetesCluster(Cluster):
         for pause_s in (0, margin_s(0)) if self.crashed else ():
             await asyncio.sleep(pause_s)
             for observer in observers:
-                await observer.store._parts.sessions.all()
+                await observer.store._parts.sessions.read_all()
 
     def wire(self, node) -> Wire:
         if id(node) not in self.wires:
@@ -142,7 +144,7 @@ class KubernetesCluster(Cluster):
         self.admin("POST", f"{DEFAULT}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": claim})
 
 
-def refused(answer, standing=Standing.ELSEWHERE):
+def refused(answer, standing=LeaseStatus.ELSEWHERE):
     """The reason of a refusal."""
     assert isinstance(answer, Denied) and answer.standing is standing, answer
     return answer.reason
@@ -150,8 +152,8 @@ def refused(answer, standing=Standing.ELSEWHERE):
 
 async def sweep(node):
     """The look of a round in which a sweep is due."""
-    node.store._looks.sweep_soon()
-    return await node.store.nearby()
+    node.store._reader.sweep_soon()
+    return await node.store.take_nearby_snapshot()
 
 
 async def until_gone(observer, lun):

@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 
 from lab_waiting import LONG_S
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.node import groups
-from enforcer.node.files import revoker_trouble
+from enforcer.node.files import revoker_problem
 from enforcer.node.named import read_named
 from enforcer.util.errors import EnforcerError
 from tools.lab import pace
@@ -109,10 +109,10 @@ class Node:
         return self.where / "run/control.sock"
 
     def ready(self) -> bool:
-        if self.cut != "0s" and revoker_trouble(self.where / "run", commands=True):
+        if self.cut != "0s" and revoker_problem(self.where / "run", commands=True):
             return False
         try:
-            keeper = Client(self.socket).ask("status")["keeper"]
+            keeper = ControlClient(self.socket).ask("status")["keeper"]
         except EnforcerError:
             return False
         return isinstance(keeper, dict) and keeper["alive"] is True and (keeper["deadline_in_s"] or 0) > 0
@@ -162,4 +162,4 @@ class Node:
             process.kill()
             process.wait()
         for named in read_named(self.where / "run"):
-            assert not named.group or groups.end(Path(named.group), time.monotonic() + LONG_S)
+            assert not named.group or groups.kill_until_gone(Path(named.group), time.monotonic() + LONG_S)

@@ -28,8 +28,8 @@ from lab_volumes import Shared, X, Y
 
 from enforcer import settings
 from enforcer.daemon.control import server
-from enforcer.daemon.lvm.groups import Groups
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.lvm.groups import GroupReader
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
@@ -56,7 +56,7 @@ command = ["{sys.executable}", "-I", "-S", "{GFS_CLUSTERD}", "{{where}}/gfs"]
 class WithPeer(Lab):
     """A node with an external store, because the sqlite store leases no names."""
 
-    def how(self) -> Start:
+    def how(self) -> StartOptions:
         start, file = super().how(), self.where / "enforcer.toml"
         file.write_text(file.read_text() + STORE.format(where=self.where))
         return replace(start, settings=settings.load(file))
@@ -111,7 +111,7 @@ async def _of_volumes(place: Path, request: Json) -> Json:
     (own := place / request["verb"]).mkdir()
     with pytest.MonkeyPatch.context() as patch:
         group = Shared(Court(make_node(own, patch)), patch)
-        patch.setattr(Groups, "named", Groups.on)  # the lab answers that, whatever is asked
+        patch.setattr(GroupReader, "find_by_name", GroupReader.read_group)  # the lab answers that, whatever is asked
         group.activate(X, 100, 10)
         group.activate(Y, 200, 10)
         group.node.store.seen = (NodeRecord(Holder("node-2", "boot-of-node-2", "s1"), "", (), True),)

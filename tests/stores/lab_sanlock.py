@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.model.lease import Holder
-from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
-from enforcer.stores.sanlock.client import SanlockDaemon, Space
-from enforcer.stores.sanlock.records import Records
+from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, RecordArea
+from enforcer.stores.sanlock.client import LockSpace, SanlockDaemon
+from enforcer.stores.sanlock.records import SanlockRecords
 from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.servers.sanlock import SanlockHosts, create
 from tools.rig.stores import make_sanlock_store
@@ -39,16 +39,16 @@ class Disk:
     def device(self) -> str:
         return str(self.place / "shared.img")
 
-    def space(self, number: int) -> Space:
-        return Space(self.name, self.device, number, IO_TIMEOUT_S)
+    def space(self, number: int) -> LockSpace:
+        return LockSpace(self.name, self.device, number, IO_TIMEOUT_S)
 
     async def format(self) -> None:
         if not Path(self.device).exists():
             create(Path(self.device))
         os.truncate(self.device, BODIES_AT + 2 * HOSTS * BODY_BYTES)
         await SanlockDaemon(self.hosts.host(1).socket).format(self.space(1), LOCK, LOCK_AT, budget_s=10)
-        area = Area(self.device, self.name)
-        await asyncio.to_thread(area.format, Records().dump(), FIRST_TOKEN, HOSTS, BODY_BYTES)
+        area = RecordArea(self.device, self.name)
+        await asyncio.to_thread(area.format, SanlockRecords().dump(), FIRST_TOKEN, HOSTS, BODY_BYTES)
         for number in range(1, self.ahead + 1):
             self.joined.add(number)
             await SanlockDaemon(self.hosts.host(number).socket).join(self.space(number), budget_s=10)
@@ -64,7 +64,7 @@ class Disk:
         await store.open()
         self.joined.add(number)
         async with asyncio.timeout(JOIN_S):
-            while store.trouble:  # noqa: ASYNC110, it looks for itself
+            while store.join_problem:  # noqa: ASYNC110, it looks for itself
                 await asyncio.sleep(0.05)
         return store
 

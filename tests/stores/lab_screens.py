@@ -17,27 +17,29 @@ from lab_cluster import Node
 
 from enforcer.cli.main import main
 from enforcer.cluster.view import NoCluster
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.daemon.status.layers_verb import LayersVerb
 from enforcer.daemon.status.own_devices import OwnDevices
-from enforcer.daemon.status.readers import Looking
-from enforcer.daemon.status.verbs import Who
-from enforcer.frontend.control_client import Client
+from enforcer.daemon.status.readers import LayerReader
+from enforcer.daemon.status.verbs import WhoVerb
+from enforcer.frontend.control_client import ControlClient
 
 _ALL_CLEAR = ("free", "no leases", "0 leases", "layers agree", "nothing is mounted\n", "no node has", "holds no lease")
 
 
-async def answers(node: Node, place: Path, state: StoreState) -> dict[str, Any]:
+async def answers(node: Node, place: Path, state: StoreHealth) -> dict[str, Any]:
     """Ask the daemon's verbs all at once, so that a silent store is waited for only once."""
     machine = lab_node.Node(place / "root")
     machine.add(lab_node.disk(lab_node.SECOND, "sdb", lab_node.B))
     machine.build()
-    idle: Any = SimpleNamespace(left_s=lambda: None, known=(), now=tuple)  # no session, conflict or mount
+    idle: Any = SimpleNamespace(left_s=lambda: None, known_liveness=(), current=tuple)  # no session, conflict or mount
     own = OwnDevices(machine.devices, machine.leases, machine.tables, idle, node.holder.node)
-    with contextlib.closing(Looking(node.holder.node, machine.disks)) as looking:
+    with contextlib.closing(LayerReader(node.holder.node, machine.disks)) as looking:
         who, layers, mounts = await asyncio.gather(
-            Who(node.holder, own, node.store, NoCluster(), idle, state=state, unasked=None, places=None).answer({}),
+            WhoVerb(
+                node.holder, own, node.store, NoCluster(), idle, state=state, unguarded_writers=None, places=None
+            ).answer({}),
             LayersVerb(own, node.store, NoCluster(), idle, looking, places=None).answer(
                 {"devices": [str(lab_node.SECOND)]}
             ),
@@ -50,7 +52,7 @@ def typed(told: dict[str, Any], command: str) -> str:
     """Run a command against these answers, and return all that it prints."""
     said = io.StringIO()
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
-        patch.setattr(Client, "ask", lambda _, verb, *__: json.loads(json.dumps(told.get(verb, {}))))
+        patch.setattr(ControlClient, "ask", lambda _, verb, *__: json.loads(json.dumps(told.get(verb, {}))))
         patch.setenv("COLUMNS", "1000")  # a path stays in one piece
         main(command.split())
     print(f"# enforcer {command}\n{said.getvalue()}")  # for the report of a failure

@@ -17,8 +17,8 @@ from typing import Any
 import trustme
 from lab_cluster import EtcdServer, serve
 
-from enforcer.settings import Store, StoreKind
-from enforcer.stores.etcd.records import Layout
+from enforcer.settings import StoreKind, StoreSettings
+from enforcer.stores.etcd.records import KeyLayout
 
 PASSWORD = "correct horse"
 
@@ -67,7 +67,7 @@ class Secured:
 
     server: EtcdServer
     pki: Pki
-    store: Store
+    store: StoreSettings
     root: str = ""  # root's token, once authentication is enabled
 
     def ask(self, path: str, body: dict[str, object], *, cert: tuple[Path, Path] | None = None) -> dict[str, Any]:
@@ -92,7 +92,7 @@ class Secured:
     def login(self) -> None:
         self.root = self.ask("/auth/authenticate", {"name": "root", "password": PASSWORD})["token"]
 
-    def enable_auth(self, user: str = "node", prefix: str = Layout("test/").root[:-4]) -> None:
+    def enable_auth(self, user: str = "node", prefix: str = KeyLayout("test/").root[:-4]) -> None:
         """root, and a user who may use the keys of all clusters of the tests."""
         self.ask("/auth/user/add", {"name": "root", "password": PASSWORD})
         self.ask("/auth/user/grant", {"user": "root", "role": "root"})
@@ -136,7 +136,7 @@ def secured(
     if client_cert:
         wanted += ["--client-cert-auth", f"--trusted-ca-file={pki.ca}"]
     server = serve(where, scheme="https", options=wanted)
-    store = Store(
+    store = StoreSettings(
         kind=StoreKind.ETCD,
         endpoints=(server.url,),
         ca=str(pki.ca),

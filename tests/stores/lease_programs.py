@@ -21,14 +21,16 @@ from pathlib import Path
 def daemon(file: str) -> None:
     from enforcer import settings
     from enforcer.daemon.service import Service
-    from enforcer.daemon.wiring.core import Start
+    from enforcer.daemon.wiring.core import StartOptions
     from tools.rig.deadlines import Deadlines
     from tools.rig.gate import FakeGate
 
     chosen = settings.load(Path(file))
     gate, run_dir = FakeGate(), Path(chosen.paths.run_dir)
     gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]  # stands in for the kernel's table
-    service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force(), ready=lambda: None)
+    service = Service(
+        StartOptions(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force(), ready=lambda: None
+    )
 
     async def run() -> None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, service.stop)

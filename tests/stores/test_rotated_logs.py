@@ -18,7 +18,7 @@ from lab_day import DAY, ONE, ROOT, answer, enforcer, later, records
 from enforcer.audit.log_file import LogFile
 from enforcer.audit.read.following import follow
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.reading import LogReader
 from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 
@@ -106,7 +106,7 @@ def test_any_packer_is_known_by_what_it_writes(node: Node, program: str) -> None
         "dateext,dateformat .%Y.%m.DAY,extension .jsonl",
     ],
 )
-def test_any_way_of_naming_is_read_in_order(node: Node, options: str) -> None:
+def test_any_naming_scheme_is_read_in_order(node: Node, options: str) -> None:
     is_read_whole(node.weeks(*options.split(",")))
 
 
@@ -144,7 +144,7 @@ def test_a_copy_hides_no_tampering(node: Node, change: str) -> None:
 
 @pytest.mark.parametrize("options", ["compress", "copytruncate"])
 def test_a_rotation_during_the_read_loses_nothing(node: Node, options: str) -> None:
-    reading = Reading()
+    reading = LogReader()
     found = reading.oldest_first(node.weeks(options).log, ALL)
     first = next(found)
     node.rotate(options)
@@ -153,7 +153,7 @@ def test_a_rotation_during_the_read_loses_nothing(node: Node, options: str) -> N
 
 def test_following_begins_in_rotated_files_and_goes_on_over_a_rotation(node: Node) -> None:
     node.weeks("compress").rotate("compress")
-    new = follow(Reading(), node.log, ALL, 4)
+    new = follow(LogReader(), node.log, ALL, 4)
     assert [record.seq for record in takewhile(bool, new)] == [9, 10, 11, 12]
     node.week()
     assert [record.seq for record in takewhile(bool, new)] == [13, 14, 15]
@@ -316,7 +316,7 @@ def test_the_log_of_another_node_beside_the_log_is_merged_by_time(node: Node, tm
     assert numbers(enforcer("audit", "--json", "-n", "2", *both)) == [5, 6]
 
 
-def test_a_log_that_began_anew_is_no_copy_of_the_old_one(node: Node) -> None:
+def test_a_log_that_was_restarted_is_no_copy_of_the_old_one(node: Node) -> None:
     node.week()
     node.rotate()
     node.seq, node.prev = 0, ""

@@ -20,7 +20,7 @@ from enforcer.cli import main as cli
 from enforcer.daemon.control import server
 from enforcer.daemon.reconcile import reconcile
 from enforcer.daemon.service import Service
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.keeper import duties
 from enforcer.kernel import abi
 from enforcer.node import identity, single_instance
@@ -46,7 +46,7 @@ class WholeNode:
         self._gate.tables.deadline = Deadlines(place / "run")
         root = place / "root"
         self._service = Service(
-            Start(self._settings, root=root, disks=Disks(root)), self._gate.in_force(), ready=lambda: None
+            StartOptions(self._settings, root=root, disks=Disks(root)), self._gate.in_force(), ready=lambda: None
         )
         self._keeper = asyncio.create_task(duties.Keeper(self._settings).run())
         self._daemon = asyncio.create_task(self._service.run())
@@ -61,7 +61,7 @@ class WholeNode:
     async def end_use(self) -> None:
         """Unmount a disk that is not guarded any more, so that its entry never becomes free."""
         dev = many_luns.numbers(1)[0]
-        self._gate.tables.ledger.put(dev.to_kernel(), abi.Ledger())
+        self._gate.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry())
         self._gate.tell(abi.EventKind.USE_END, dev)
 
     async def typed(self, *words: str) -> str:
@@ -76,9 +76,9 @@ class WholeNode:
         await self._daemon
 
     async def detach(self) -> str:
-        from enforcer.daemon.offline.detached import tell_peers
+        from enforcer.daemon.offline.detached import notify_peers
 
-        return await asyncio.to_thread(tell_peers, self._settings)
+        return await asyncio.to_thread(notify_peers, self._settings)
 
     async def let_keeper_tell(self) -> None:
         """Leave the mark of a detach, and run the keeper's helper in this process, which has the node's boot id."""
@@ -95,11 +95,11 @@ class WholeNode:
         return await asyncio.to_thread(list, announce(self._settings, self._place / "root"))
 
     async def leave(self) -> str:
-        from enforcer.install.leaving import tell_old_cluster
-        from enforcer.settings.sections import Change, Identity
+        from enforcer.install.leaving import notify_old_cluster
+        from enforcer.settings.sections import ClusterChange, StoreIdentity
 
-        change = Change(Identity(settings.StoreKind.SQLITE), Identity.of(self._settings.store))
-        return await tell_old_cluster(replace(self._settings, change=change), self._place / "root")
+        change = ClusterChange(StoreIdentity(settings.StoreKind.SQLITE), StoreIdentity.of(self._settings.store))
+        return await notify_old_cluster(replace(self._settings, change=change), self._place / "root")
 
 
 async def main(place: Path) -> None:
@@ -110,8 +110,9 @@ async def main(place: Path) -> None:
     reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
     # The keeper must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
-    counting = duties.Counting
-    duties.Counting = lambda chosen, _: counting(chosen, place / "root")  # as a virtual machine, whatever runs the test
+    counting = duties.BootCounter
+    # As a virtual machine, whatever runs the test.
+    duties.BootCounter = lambda chosen, _: counting(chosen, place / "root")
     duties.Keeper._watch_daemon = duties.Keeper._watch_revoker = duties._keep_weights = lambda *_: asyncio.Future()
     duties.Keeper._watch_gate = duties._keep_weights
     node = WholeNode(place)

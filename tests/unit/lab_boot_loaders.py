@@ -127,8 +127,8 @@ class Tree:
             else:
                 file.write_bytes(text.encode("utf-8", "surrogateescape"))
 
-    def change(self) -> boot_loader.Change:
-        return boot_loader.change(ACTIVE, self.top)
+    def change(self) -> boot_loader.BootOptionChange:
+        return boot_loader.plan_change(ACTIVE, self.top)
 
     def type(self, commands: Iterable[str]) -> None:
         for command in commands:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import jsonschema
 
-from enforcer.audit.history.scan import seconds, written
+from enforcer.audit.history.scan import format_seconds, to_seconds
 from enforcer.cli.main import main
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -71,7 +71,7 @@ def log_of(some: list[dict[str, Any]], file: Path) -> Path:
 
 
 def later(time: str, by_s: float) -> str:
-    return written(seconds(time) + by_s)
+    return format_seconds(to_seconds(time) + by_s)
 
 
 def hostile(value: Any, kept: tuple[str, ...] = _WORDS) -> Any:

@@ -73,7 +73,7 @@ def _serve(fd: int) -> None:
     while not opened:
         request = fuse.parse(os.read(fd, fuse.READ_BUFFER_BYTES))
         opened = request.opcode == Opcode.OPEN
-        os.write(fd, fuse.answer(request.unique, _answer(request)))
+        os.write(fd, fuse.encode_reply(request.unique, _answer(request)))
     signal.pause()
 
 
@@ -96,15 +96,15 @@ def begin(where: str) -> tuple[Server, Path, int]:
     return server, Path(seen), file
 
 
-def _answer(request: fuse.Request) -> bytes:
+def _answer(request: fuse.FuseRequest) -> bytes:
     """Nothing of it may be kept in a cache."""
     match request.opcode:
         case Opcode.INIT:
-            return fuse.init(request)
+            return fuse.init_reply(request)
         case Opcode.LOOKUP:  # struct fuse_entry_out
-            return fuse.FILE_NODE.to_bytes(8, "little") + bytes(32) + fuse.attributes(fuse.FILE_NODE, 1)
+            return fuse.FILE_NODE.to_bytes(8, "little") + bytes(32) + fuse.encode_attributes(fuse.FILE_NODE, 1)
         case Opcode.GETATTR:  # struct fuse_attr_out
-            return bytes(16) + fuse.attributes(request.node, 1)
+            return bytes(16) + fuse.encode_attributes(request.node, 1)
         case Opcode.OPEN:
-            return fuse.opened()
+            return fuse.open_reply()
     return b""

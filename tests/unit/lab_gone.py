@@ -14,7 +14,7 @@ from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.release import kept_leases
 from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Granted
@@ -57,10 +57,17 @@ class Host(Machine):
             alone=False,
             outdated=no_outdated_stacks(),
         )
-        uses = Uses(self.tables, self.disks)
+        uses = UseCounts(self.tables, self.disks)
         luns = ReservedLuns((), self.run_dir, self.me.boot_id)
         reservations = Reservations(
-            self.devices, self.store, self.me, self.disks, luns, uses.writing, notice=ignore, bystanders=no_bystanders()
+            self.devices,
+            self.store,
+            self.me,
+            self.disks,
+            luns,
+            uses.writer_counts,
+            notice=ignore,
+            bystanders=no_bystanders(),
         )
         self.leases = lab_leases(
             LeaseClient(self.store, self.me, lambda: None, multi_attached=None),
@@ -77,7 +84,7 @@ class Host(Machine):
             if name not in self.numbers:
                 self.numbers[name] = self.number(name)
                 self.disks.write(self.numbers[name], 0, b"")
-        self.devices.scanner.reclassify()
+        self.devices.scanner.scan_all_blocking()
 
     def disk(self, name, lun="a"):
         self.lun(name, DevNum(8, 16 * (ord(name[-1]) - ord("a"))), "6" + lun * 31)
@@ -90,7 +97,7 @@ class Host(Machine):
         return self.devices.known[self.numbers[name]].device
 
     def count(self, name, uses=1):
-        self.tables.ledger[self.numbers[name].to_kernel()] = abi.Ledger(uses=uses)
+        self.tables.ledger[self.numbers[name].to_kernel()] = abi.LedgerEntry(uses=uses)
 
     def filesystem(self, name):
         """Let the kernel know of a filesystem on a device. No mount namespace has it."""
@@ -103,7 +110,7 @@ class Host(Machine):
         assert isinstance(granted, Granted), granted
         for name in names:
             self.count(name)
-        self.leases.taking.permit_over(1)
+        self.leases.taking.end_permit(1)
         return granted
 
     def leave_sysfs(self, name):
@@ -126,10 +133,10 @@ class Host(Machine):
     async def leak(self, name, comm="node_exporter"):
         """The host mounts a device, the process 77 copies that mount, and the host unmounts it."""
         self.process(1, "systemd", 1, name)
-        await self.leftovers.once()
+        await self.leftovers.run_once()
         self.process(77, comm, 2, name)
         self.process(1, "systemd", 1)
-        await self.leftovers.once()
+        await self.leftovers.run_once()
 
 
 def without_delay(monkeypatch):

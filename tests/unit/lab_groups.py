@@ -29,7 +29,7 @@ time.sleep(600)
 def make_group() -> Path:
     """A group below that of this process; skips the test where there can be none."""
     try:
-        group = groups.make(os.getpid())
+        group = groups.create_group(os.getpid())
     except EnforcerError as error:
         pytest.skip(str(error))
     if not (group / "cgroup.kill").exists():

@@ -136,7 +136,7 @@ class JoinedNode:
     def set_up(self, *words: object) -> str:
         """Run the command, and return its output."""
         options = parser().parse_args(["--socket", str(self.socket), "setup", "--kubernetes", *map(str, words)])
-        kubernetes.run(options, Output(said := io.StringIO()), kubernetes.Node(self.root, **self.more))
+        kubernetes.run(options, Output(said := io.StringIO()), kubernetes.KubernetesSetupHost(self.root, **self.more))
         return said.getvalue()
 
     def chosen(self) -> settings.Settings:

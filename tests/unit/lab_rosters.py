@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, Lease
-from enforcer.model.reservations.roster import Member, Roster
+from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores import rosters
-from enforcer.stores.claims import Witness
+from enforcer.stores.claims import NodeLiveness
 
 
 @dataclass
@@ -18,20 +18,24 @@ class LabRosters:
     """One node's. ``reach(call)`` comes before each call, and may raise StoreUnavailable."""
 
     me: Holder
-    members: dict[str, tuple[Member, ...]]
+    members: dict[str, tuple[RosterMember, ...]]
     records: dict[tuple[ResourceId, str], Lease]
-    witness: Callable[[], Witness]
+    witness: Callable[[], NodeLiveness]
     reach: Callable[[str], Awaitable[None]]
 
-    async def all(self) -> Mapping[str, tuple[Member, ...]]:
+    async def read_all(self) -> Mapping[str, tuple[RosterMember, ...]]:
         await self.reach("rosters")
-        return {lun: rosters.not_over(each, self.witness(), self.me) for lun, each in self.members.items() if each}
+        return {
+            lun: rosters.without_ended_boots(each, self.witness(), self.me)
+            for lun, each in self.members.items()
+            if each
+        }
 
     async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
         await self.reach("roster")
         witness = self.witness()
-        leases = tuple(witness.held(lease) for lease in self.records.values() if lease.resource.lun == lun)
-        before = Roster(rosters.not_over(self.members.get(lun, ()), witness, self.me), leases)
+        leases = tuple(witness.with_liveness(lease) for lease in self.records.values() if lease.resource.lun == lun)
+        before = Roster(rosters.without_ended_boots(self.members.get(lun, ()), witness, self.me), leases)
         after = change(before)
         removed, rewritten = rosters.changed_leases(before, after)
         for lease in removed:

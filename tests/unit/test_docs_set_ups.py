@@ -14,7 +14,7 @@ import pytest
 from enforcer import settings
 from enforcer.cli.arguments import parser
 from enforcer.install.kubernetes.files import TIMES
-from enforcer.install.pair.settings_file import IO_TIMEOUT_S, of_pair
+from enforcer.install.pair.settings_file import IO_TIMEOUT_S, pair_values
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
 from enforcer.node.session import SLACK_S
 from enforcer.stores.sanlock.client import WATCHDOG_FIRE_S
@@ -56,7 +56,7 @@ def test_every_block_of_settings_passes_config_check_without_a_warning(name: str
             assert (said["errors"], said["warnings"]) == ([], []), text
 
 
-def test_every_way_has_settings_a_time_a_danger_and_a_drill() -> None:
+def test_every_takeover_method_has_settings_a_time_a_danger_and_a_drill() -> None:
     ways = [way for way in TAKEOVER.split("\n## ") if re.match("By (?!reservation)|Takeover by|sanlock", way)]
     assert ways
     for way in ways:
@@ -90,7 +90,7 @@ def test_the_times_of_cut_and_watchdog_follow_from_their_settings(heading: str, 
 
 
 def test_the_other_times_follow_from_the_defaults() -> None:
-    store = settings.Store()
+    store = settings.StoreSettings()
     default_s = int(store.io_timeout_s)
     for said in (
         f"`ttl`, which is {store.ttl_s:g} s.",
@@ -103,7 +103,7 @@ def test_the_other_times_follow_from_the_defaults() -> None:
 
 def test_the_settings_for_sanlock_are_those_that_setup_writes() -> None:
     shown = settings_of("## Takeover by reservation")
-    written = of_pair(shown.store.device, 1, shown.lost.reservation)
+    written = pair_values(shown.store.device, 1, shown.lost.reservation)
     assert {(section, key): shown.as_dict()[section][key] for section, key in written} == written
 
 

@@ -217,7 +217,7 @@ def test_an_interrupted_start_says_nothing(program: str, arguments: list[str]) -
         assert (done.returncode, done.stdout, done.stderr) == (130, "", ""), f"interrupted at {at}"
 
 
-def test_who_ignores_the_signal_goes_on_ignoring_it() -> None:
+def test_a_process_that_ignores_the_signal_goes_on_ignoring_it() -> None:
     """As a shell without job control starts what runs in the background."""
     code = INTERRUPTED.format(at="argparse", module=PROGRAMS["enforcer"], arguments=["version"])
     done = subprocess.run(

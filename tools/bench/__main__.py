@@ -94,8 +94,8 @@ def _upcall(seconds: float) -> Result:
 
     def work() -> None:
         request = fuse.parse(data)
-        fuse.xattr(request)
-        fuse.answer(request.unique, bytes(24))
+        fuse.parse_getxattr(request)
+        fuse.encode_reply(request.unique, bytes(24))
 
     return timed("upcall request read and answered", work, seconds)
 

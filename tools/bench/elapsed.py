@@ -15,7 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.base.loop import DaemonLoop
 from tools.bench import slow_site
 from tools.bench.slow_site import Took
 from tools.lab.kubernetes.programs import NoKubernetes
@@ -96,7 +96,7 @@ def measure(names: Sequence[str], sizes: Sizes, say: Callable[[object], None]) -
             works.append(_burst(burst._replace(latency_ms=ms, disks=sizes.volumes or burst.disks)))
     rows: list[Row] = []
     for work in works:
-        with asyncio.Runner(loop_factory=Loop) as runner:
+        with asyncio.Runner(loop_factory=DaemonLoop) as runner:
             for row in runner.run(work):
                 say(row)
                 rows.append(row)

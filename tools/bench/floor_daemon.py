@@ -35,7 +35,7 @@ from enforcer.storage.commands.sending import scsi_in
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import label
 from enforcer.storage.marks.look import HEAD_BYTES
-from enforcer.storage.marks.medium import Disk
+from enforcer.storage.marks.medium import DiskMedium
 from enforcer.storage.marks.reservation import PersistentReserveIn
 from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, if_unwritten_since, put
 from enforcer.stores.etcd.connection.client import EtcdClient
@@ -75,7 +75,7 @@ class Floor:
         )
         self._held: dict[int, Lease] = {}
         self._timers: dict[int, asyncio.TimerHandle] = {}
-        self._texts: dict[DevNum, label.Slot] = {}  # of the groups, as last read
+        self._texts: dict[DevNum, label.MetadataSlot] = {}  # of the groups, as last read
         self._store = asyncio.Lock()  # a release must not overtake the next lease
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -86,7 +86,7 @@ class Floor:
         if abi.c_text(ask.fstype) == self_test.FSTYPE:
             return self._reply(unique, ask, error=self_test.ERRNO)
         if ask.op == abi.Op.FILE_IOCTL:
-            passive = dmtable.place(dmtable.read_table(tid, ask.arg).targets)
+            passive = dmtable.linear_range(dmtable.read_table(tid, ask.arg).targets)
             return self._reply(unique, ask, flags=abi.ReplyFlag.CARRIER if passive else 0)
         dev = ask.dev
         if not dev:
@@ -139,13 +139,13 @@ class Floor:
         """Read what another node or the array can have changed. A group's text only if its header names a new one."""
         with self._disks.opened(disk, os.O_RDONLY | os.O_DIRECT) as whole:
             scsi_in(whole, _INQUIRY, 252)
-            Disk(whole).reserve_in(PersistentReserveIn.READ_RESERVATION)
+            DiskMedium(whole).reserve_in(PersistentReserveIn.READ_RESERVATION)
             whole.ioctl(BLKFLSBUF)
             head = whole.read(0, HEAD_BYTES)
-            for start, size in (label.areas(head) or [])[:1]:  # LVM puts the first header at 4 KiB
-                for slot in label.slots(start, size, lambda at, length: head[at : at + length])[:1]:
+            for start, size in (label.metadata_areas(head) or [])[:1]:  # LVM puts the first header at 4 KiB
+                for slot in label.read_slots(start, size, lambda at, length: head[at : at + length])[:1]:
                     if self._texts.get(disk) != slot:
-                        slot.text(whole.read, slot.length)
+                        slot.read_text(whole.read, slot.length)
                         self._texts[disk] = slot
         if dev != disk:
             with self._disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as part:
@@ -160,10 +160,10 @@ class Floor:
                 await self._etcd.write([], [delete(self._held.pop(dev).key)], budget_s=BUDGET_S)
 
     def _guard(self, dev: int, state: abi.GuardState, flags: int = 0) -> None:
-        self._tables.guard.put(dev, abi.Guard(state=state, flags=flags, error=-errno.EBUSY))
+        self._tables.guard.put(dev, abi.GuardTableEntry(state=state, flags=flags, error=-errno.EBUSY))
 
     def _reply(self, unique: int, ask: abi.Ask, *, error: int = 0, dev: int = 0, flags: int = 0) -> None:
-        self._upcall.verdict(unique, bytes(abi.Reply(ask.nonce, ask.intent, -error, dev, flags)))
+        self._upcall.send_verdict(unique, bytes(abi.Reply(ask.nonce, ask.intent, -error, dev, flags)))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
@@ -191,9 +191,9 @@ async def serve(node: str, urls: list[str]) -> None:
     with ExitStack() as stack:
         stack.callback(upcall.close)
         stack.callback(tables.configure, anchor_pid=0, anchor_ino=0, anchor_dev=0)
-        tables.introduce(abi.DAEMON, os.getpid())
+        tables.register_process(abi.DAEMON, os.getpid())
         await upcall.start(floor.asked, lambda _: None, stop.set)
-        pid, inode, device = await asyncio.to_thread(upcall.identity)
+        pid, inode, device = await asyncio.to_thread(upcall.anchor_identity)
         tables.configure(anchor_pid=pid, anchor_ino=inode, anchor_dev=device)
         await events.start(floor.happened)
         await etcd.read([get_prefix("/floor/")], budget_s=BUDGET_S)  # it connects

@@ -37,7 +37,7 @@ async def keeper(etcd: Etcd) -> None:
     while not (PINS / "maps/deadline").exists() and boot_ns() < deadline_ns:  # noqa: ASYNC110, as the keeper does
         await asyncio.sleep(0.2)
     tables = open_pinned(PINS)
-    tables.deadline.put(0, abi.Deadline(deadline_ns=deadline_ns, renewed_ns=boot_ns()))
+    tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=deadline_ns, renewed_ns=boot_ns()))
 
 
 async def daemon(etcd: Etcd) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.base.loop import DaemonLoop
 from enforcer.model.disks.resource import DevNum
 from tools.bench.figures import Figure
 from tools.lab.servers.etcd import EtcdServer
@@ -48,7 +48,7 @@ def cpu_times(mounts: int = _MOUNTS) -> list[Figure]:
         server = EtcdServer(Path(place), election_ms=200)
         try:
             server.start()
-            with asyncio.Runner(loop_factory=Loop) as runner:
+            with asyncio.Runner(loop_factory=DaemonLoop) as runner:
                 return runner.run(_cpu_times(server, Path(place), mounts))
         finally:
             server.stop()

@@ -22,12 +22,12 @@ from rich.terminal_theme import MONOKAI
 
 from enforcer.audit import tell
 from enforcer.audit.read import reader
-from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.reading import LogReader
 from enforcer.cli.arguments import parser
-from enforcer.cli.viewer.now import Looks
-from enforcer.cli.viewer.top_screen import Screen
+from enforcer.cli.viewer.now import TopPoller
+from enforcer.cli.viewer.top_screen import TopScreen
 from enforcer.cli.views.render import cell
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from tools.lab import browser
 
@@ -53,7 +53,7 @@ class Picture(Output):
         super().__init__(io.StringIO())
         self._console = Console(record=True, width=width, file=io.StringIO(), markup=False, highlight=False)
 
-    def line(self, text: str = "", *, at_once: bool = False) -> None:
+    def line(self, text: str = "", *, flush: bool = False) -> None:
         self.draw(cell(text))
 
     def typed(self, command: str, logs: tuple[Path, ...], prompt: str = "# ") -> None:
@@ -69,7 +69,7 @@ class Picture(Output):
         file.write_text(re.sub(r"\s*(@font-face \{.*?\}|<!--.*?-->)", "", svg, flags=re.S))
 
 
-class Recorded(Client):
+class Recorded(ControlClient):
     """Answers as the daemon did on the recorded day, without the disks that only the lab's machines have."""
 
     def ask(self, verb: str, fields: Mapping[str, object] | None = None) -> Mapping[str, object]:
@@ -82,10 +82,10 @@ class Recorded(Client):
 def refusal() -> Picture:
     """A mount is refused."""
     log, picture = BOTH[1], Picture(112)
-    refused = next(Reading().oldest_first(log, reader.ALL.by_refusal()))
+    refused = next(LogReader().oldest_first(log, reader.ALL.by_refusal()))
     prompt = f"root@{refused.node}:~# "
     command, *errors = (DAY / "refused.txt").read_text().splitlines()
-    picture.draw(cell(f"{prompt}{command}", "bold"), cell(tell.line(refused), "bold red"), *map(cell, errors))
+    picture.draw(cell(f"{prompt}{command}", "bold"), cell(tell.format_refusal(refused), "bold red"), *map(cell, errors))
     picture.typed(f"audit --device {refused.source_path}", (log,), prompt)
     return picture
 
@@ -110,7 +110,7 @@ def terminals() -> Iterator[tuple[Path, Picture]]:
         picture.typed(command, logs)
         yield PICTURES / f"{name}.svg", picture
     top = Picture(80)
-    lines = Screen().lines(Looks(Recorded(), BOTH[0]).look(), 80, 21)
+    lines = TopScreen().lines(TopPoller(Recorded(), BOTH[0]).poll(), 80, 21)
     top.draw(*(cell(line.text, TONES.get(line.tone, "")) for line in lines))
     yield PICTURES / "top.svg", top
 

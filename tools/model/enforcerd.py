@@ -11,31 +11,31 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import cache
 
-from enforcer.daemon.leases.grant.sharing import covers
-from enforcer.daemon.leases.holdings import mode_known
-from enforcer.daemon.usage.proofs import InUse, is_enough
+from enforcer.daemon.leases.grant.sharing import mode_covers
+from enforcer.daemon.leases.holdings import effective_mode
+from enforcer.daemon.usage.proofs import InUse, is_sufficient
 from enforcer.kernel.abi import GuardState as Entry
 from enforcer.model.clean_release import Release
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Lease
 from enforcer.model.lifecycle import (
-    Action,
     Adopted,
     Asked,
+    CacheDropped,
     Event,
-    Freshened,
-    Granted,
-    Looked,
+    LeaseAction,
+    LeaseState,
     NotGranted,
     Phase,
     Released,
-    State,
-    Stored,
+    StoreGranted,
+    StoreRead,
     Unused,
+    UsesChecked,
     is_idle,
     step,
 )
-from enforcer.stores.claims import under_token
+from enforcer.stores.claims import matching_releases
 from tools.model.machines import Next, stop_ns
 from tools.model.state import NAMES, Answer, Message, Node, Paths, Scenario, Violation, World, holder
 from tools.model.store import AT_ONCE, noted, request, ruled, sent
@@ -65,7 +65,7 @@ def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             yield from _ask(world, n, scenario)
         if _idle(node, scenario):
             _, actions = _step(node, Unused())
-            if Action.LOOK in actions:
+            if LeaseAction.LOOK in actions:
                 yield "enforcerd: finds that nothing uses it", world.having(n, node._replace(doing="close"))
         yield from _reconcile(world, n, scenario)
 
@@ -76,15 +76,17 @@ def started(world: World, n: int) -> World:
 
 
 @cache
-def _step_of(life: State, event: Event) -> tuple[State, tuple[Action, ...]]:
+def _step_of(life: LeaseState, event: Event) -> tuple[LeaseState, tuple[LeaseAction, ...]]:
     return step(life, event)
 
 
-def _step(node: Node, event: Event) -> tuple[Node, tuple[Action, ...]]:
+def _step(node: Node, event: Event) -> tuple[Node, tuple[LeaseAction, ...]]:
     """The product's decision, and its table if that is to be written now."""
     life, actions = _step_of(node.life, event)
     node = node._replace(life=life)
-    return (_published(node) if Action.PUBLISH in actions and Action.FRESHEN not in actions else node), actions
+    return (
+        _published(node) if LeaseAction.PUBLISH in actions and LeaseAction.FRESHEN not in actions else node
+    ), actions
 
 
 def _published(node: Node) -> Node:
@@ -120,7 +122,7 @@ def _ask(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         what = f" for {claim.mode}" if len(scenario.wants[n]) > 1 else ""
         node = world.nodes[n]
         after, actions = _step(node, Asked(stop_ns(node.t0) > 0))
-        if Action.PERMIT in actions and covers(node.mode, claim.mode):
+        if LeaseAction.PERMIT in actions and mode_covers(node.mode, claim.mode):
             permitted = after._replace(use=1, using=claim.mode, permit=True)
             yield f"enforcerd: asks nobody{what}, it is live here", world.having(n, permitted)
         else:
@@ -141,10 +143,10 @@ def _ask_store(world: World, n: int, after: Node, scenario: Scenario, mode: Mode
         if denied != world:
             yield f"enforcerd: asks the store{what}, which denies", denied
         return
-    token = ruling.permit({resource: node.sure})
+    token = ruling.reusable_token({resource: node.sure})
     after = after._replace(doing="put", asked=mode, answer=None)
     if token is not None:
-        answer = Answer(token, ruling.fresh({resource: node.told}), ruling.wanted[resource])
+        answer = Answer(token, ruling.is_fresh({resource: node.told}), ruling.wanted[resource])
         known = _answered(world.having(n, after._replace(answer=answer)), n, scenario)
         yield f"enforcerd: asks the store{what}, which knows it as ours", known
         return
@@ -157,10 +159,10 @@ def _ask_store(world: World, n: int, after: Node, scenario: Scenario, mode: Mode
 def _meanwhile(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     """While it asks for more than it has, what it has permits others."""
     node = world.nodes[n]
-    if Action.PERMIT not in _step(node, Asked(stop_ns(node.t0) > 0))[1]:
+    if LeaseAction.PERMIT not in _step(node, Asked(stop_ns(node.t0) > 0))[1]:
         return
     for claim in scenario.wants[n]:
-        if covers(node.mode, claim.mode):
+        if mode_covers(node.mode, claim.mode):
             permitted = node._replace(use=1, using=claim.mode, permit=True)
             yield f"enforcerd: asks nobody for {claim.mode}, it is live here", world.having(n, permitted)
 
@@ -178,12 +180,12 @@ def _answered(world: World, n: int, scenario: Scenario) -> World:
     late = shared and not _idle(node, scenario)
     alone = shared and not late
     idle = _idle(node, scenario) or alone
-    life, actions = _step_of(node.life, Granted(token, fresh or alone, idle))
-    stale = Action.FRESHEN in actions
-    known = mode_known(node.mode, mode, fresh=stale) if _held(node) else mode
+    life, actions = _step_of(node.life, StoreGranted(token, fresh or alone, idle))
+    stale = LeaseAction.FRESHEN in actions
+    known = effective_mode(node.mode, mode, fresh=stale) if _held(node) else mode
     node = node._replace(life=life, mode=known)
     node = node if stale else _published(node)
-    if Action.REFUSE in actions:
+    if LeaseAction.REFUSE in actions:
         return world.having(n, node)
     node = node._replace(sure=token, told=token)
     if late:
@@ -204,7 +206,7 @@ def _permitted(world: World, n: int) -> World:
     node = world.nodes[n]._replace(doing="")
     if node.life.stale:
         others = any(g.node != n and g.mode is Mode.CW for g in world.disk.granted)
-        node = _step(node._replace(old=others), Freshened())[0]
+        node = _step(node._replace(old=others), CacheDropped())[0]
     return world.having(n, _published(node._replace(use=max(node.use, 1), permit=node.use < 2)))
 
 
@@ -216,10 +218,10 @@ def _scan(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             yield "a scan sees the use", world.having(n, node._replace(scan=node.life.token))
         return
     granted = 0 if "old-finding" in scenario.breaks else node.life.token
-    if node.life.stale and is_enough(
+    if node.life.stale and is_sufficient(
         InUse(node.scan), token=node.life.token, granted_ns=granted, requested=node.permit
     ):
-        node = _step(node, Freshened())[0]
+        node = _step(node, CacheDropped())[0]
     yield "the scan ends", world.having(n, node._replace(scan=0))
 
 
@@ -228,8 +230,8 @@ def _scan(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 
 def _look(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     node = world.nodes[n]._replace(doing="")
-    after, actions = _step(node, Looked(_idle(node, scenario)))
-    if Action.RELEASE not in actions:
+    after, actions = _step(node, UsesChecked(_idle(node, scenario)))
+    if LeaseAction.RELEASE not in actions:
         yield "enforcerd: finds a use, and keeps it", world.having(n, after)
         return
     yield from _release(world.having(n, after), n, scenario, "enforcerd: finds no use")
@@ -243,7 +245,7 @@ def _release(world: World, n: int, scenario: Scenario, label: str) -> Iterator[N
         if record is not None and record.boot == node.boot
         else {}
     )
-    if record is None or not under_token(ours, [Release(wanted, node.life.token)]):
+    if record is None or not matching_releases(ours, [Release(wanted, node.life.token)]):
         yield f"{label}, and the store knows no such lease", world.having(n, _step(node, Released())[0])
     elif len(world.flying) < AT_ONCE:
         waiting = world.having(n, node._replace(doing="delete", answer=None))
@@ -265,8 +267,8 @@ def _reconcile(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     if (mine.token if mine else 0) != node.life.token:
         after = noted(node, world, n)
         if mine is not None:
-            after = after._replace(mode=mode_known(node.mode, mine.mode, fresh=False) if _held(node) else mine.mode)
-        after = _step(after, Stored(mine.token if mine else None))[0]
+            after = after._replace(mode=effective_mode(node.mode, mine.mode, fresh=False) if _held(node) else mine.mode)
+        after = _step(after, StoreRead(mine.token if mine else None))[0]
     else:
         after = _published(node)
     if after != node:

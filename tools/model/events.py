@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.daemon.leases.grant.sharing import covers
+from enforcer.daemon.leases.grant.sharing import mode_covers
 from enforcer.model.lifecycle import Phase
 from tools.model.enforcerd import daemon, started
 from tools.model.machines import Next, caller, faults, keeper, tick
@@ -72,7 +72,7 @@ def check(world: World) -> None:
 
 def _check_modes(world: World, n: int, record: Record) -> None:
     node = world.nodes[n]
-    if not covers(record.mode, node.using):
+    if not mode_covers(record.mode, node.using):
         raise Violation(f"{NAMES[n]} uses the device in {node.using}, and its lease is {record.mode}")
     other = world.nodes[1 - n]
     if other.on and other.use > 1 and not record.mode.compatible(other.using):

@@ -12,10 +12,10 @@ from functools import cache
 
 from enforcer.kernel.abi import GuardFlag
 from enforcer.kernel.abi import GuardState as Entry
-from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide
+from enforcer.kernel.decide import GuardDecision, GuardInput, decide
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Guarantee
-from enforcer.model.lifecycle import State, allows_waiver
+from enforcer.model.lifecycle import LeaseState, allows_waiver
 from tools.model.state import (
     FIGURES,
     NAMES,
@@ -90,7 +90,15 @@ def faults(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield "is paused, and its clock stands still", less.having(n, node._replace(paused=True))
     if node.daemon:
         dead = node._replace(
-            daemon=False, life=State(), sure=0, told=0, permit=False, doing="", answer=None, absent=(), adopted=False
+            daemon=False,
+            life=LeaseState(),
+            sure=0,
+            told=0,
+            permit=False,
+            doing="",
+            answer=None,
+            absent=(),
+            adopted=False,
         )
         yield "enforcerd dies", less.having(n, dead._replace(scan=0))
     if node.keeper:
@@ -215,5 +223,5 @@ def _unasked(n: int, scenario: Scenario) -> Mode:
 
 @cache
 def _guard(entry: Entry, flags: GuardFlag, t0: int, cluster: bool) -> bool:
-    asked = GuardQuestion(entry, flags, 0, max(0, stop_ns(t0)), True, False, False, False, False, cluster=cluster)
+    asked = GuardInput(entry, flags, 0, max(0, stop_ns(t0)), True, False, False, False, False, cluster=cluster)
     return decide(asked) is GuardDecision.PASS

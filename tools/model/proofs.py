@@ -14,11 +14,18 @@ from typing import NamedTuple
 
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Holder, Lease
-from enforcer.node.machine import Boot, on_this_machine
+from enforcer.node.machine import BootRecord, on_this_machine
 from enforcer.stores import rebuilding
-from enforcer.stores.claims import Witness, judge
-from enforcer.stores.etcd.epochs import Epoch, KnownCluster, Past, Sighting, compare, learnt
-from enforcer.stores.etcd.joining import ROUND_S, Company, Word
+from enforcer.stores.claims import NodeLiveness, judge
+from enforcer.stores.etcd.epochs import (
+    Epoch,
+    HistoryMatch,
+    KnownCluster,
+    ObservedState,
+    compare_history,
+    updated_knowledge,
+)
+from enforcer.stores.etcd.joining import ROUND_S, JoinPeers, JoinRecord
 from tools.model.search import Explored, Found
 
 LUN, TTL_S, BUMP = ResourceId("wwn-a"), 30.0, 100
@@ -44,7 +51,7 @@ class Store(NamedTuple):
     granted: int = 0  # the revision of the turn/ record
     fenced: frozenset[tuple[str, str]] = frozenset()
     seen: frozenset[Holder] = frozenset()  # who sees the LUN
-    words: frozenset[tuple[str, Word]] = frozenset()
+    words: frozenset[tuple[str, JoinRecord]] = frozenset()
     epoch: Epoch = Epoch()
     heard: frozenset[str] = frozenset()
 
@@ -53,7 +60,7 @@ class Machine(NamedTuple):
     name: str
     hardware: str
     boot: str = ""  # "": it is off
-    boots: tuple[Boot, ...] = ()  # its state directory
+    boots: tuple[BootRecord, ...] = ()  # its state directory
     known: KnownCluster = KnownCluster("etcd", 1)
     linked: bool = True
     looked: bool = True  # since the store has changed
@@ -63,7 +70,7 @@ class Machine(NamedTuple):
 
     @property
     def holder(self) -> Holder:
-        proven = on_this_machine(self.boots, Boot(self.boot, self.name, self.hardware))
+        proven = on_this_machine(self.boots, BootRecord(self.boot, self.name, self.hardware))
         return Holder(self.name, self.boot, "", tuple(boot.boot_id for boot in proven))
 
 
@@ -96,9 +103,9 @@ Next = tuple[str, World]
 def _start(*left: str, clone: str = "") -> World:
     """Two nodes at work, and perhaps a machine with that hardware that can become a clone of the first."""
     nodes = [Machine(f"node-{n}", f"uuid-{n}", f"boot-{n}") for n in (1, 2)]
-    nodes = [node._replace(boots=(Boot(node.boot, node.name, node.hardware),)) for node in nodes]
+    nodes = [node._replace(boots=(BootRecord(node.boot, node.name, node.hardware),)) for node in nodes]
     holders = frozenset(node.holder for node in nodes)
-    words = frozenset((node.name, Word(node.boot, 1, 0)) for node in nodes)
+    words = frozenset((node.name, JoinRecord(node.boot, 1, 0)) for node in nodes)
     machines = (*nodes, *([nodes[0]._replace(hardware=clone, boot="")] if clone else []))
     return World(machines, Store(sessions=holders, seen=holders, words=words), tuple(sorted(left)))
 
@@ -185,7 +192,7 @@ def _faults(world: World, n: int) -> Iterator[Next]:
     if machine.boot and "power" in world.left:
         yield "loses its power", world.spending("power").having(n, boot="", token=0)
     if not machine.boot and "boot" in world.left:
-        boot = Boot(f"boot-{n + 1}.{world.left.count('boot')}", machine.name, machine.hardware)
+        boot = BootRecord(f"boot-{n + 1}.{world.left.count('boot')}", machine.name, machine.hardware)
         yield "boots", world.spending("boot").having(n, boot=boot.boot_id, boots=(boot, *machine.boots))
     renewed = {each.boot for each in world.machines if each.linked}
     for session in (each for each in store.sessions if each.node == machine.name and each.boot_id not in renewed):
@@ -196,35 +203,39 @@ def _faults(world: World, n: int) -> Iterator[Next]:
             yield "a fencing is confirmed", world._replace(store=store._replace(fenced=store.fenced | {row[:2]}))
 
 
-def _sighting(store: Store) -> Sighting:
-    return Sighting("etcd", store.revision, store.epoch, store.granted)
+def _sighting(store: Store) -> ObservedState:
+    return ObservedState("etcd", store.revision, store.epoch, store.granted)
 
 
 def _trusts(world: World, n: int) -> bool:
     machine, store = world.machines[n], world.store
     reported = not store.epoch.id or machine.name in store.heard
-    return compare(machine.known, _sighting(store)) is Past.SAME and not store.epoch.stopped and reported
+    return (
+        compare_history(machine.known, _sighting(store)) is HistoryMatch.SAME and not store.epoch.stopped and reported
+    )
 
 
 def _daemon(world: World, n: int) -> Iterator[Next]:
     machine, store, me = world.machines[n], world.store, world.machines[n].holder
-    past = compare(machine.known, _sighting(store))
-    known = learnt(machine.known, _sighting(store), past)
-    if past is not Past.SET_BACK:
+    past = compare_history(machine.known, _sighting(store))
+    known = updated_knowledge(machine.known, _sighting(store), past)
+    if past is not HistoryMatch.ROLLED_BACK:
         known = replace(known, grant_revision=store.granted)
     looked = world.having(n, known=known, looked=True)
-    if past is Past.SET_BACK and not store.epoch.stopped:
+    if past is HistoryMatch.ROLLED_BACK and not store.epoch.stopped:
         stop = replace(store.epoch, id="1", stopped="yes")
         yield "stops the store", looked.writing(epoch=stop, heard=frozenset())._replace(lying=False)
     elif store.epoch.id and machine.name not in store.heard:
         uses = [_lease(Row(machine.name, machine.boot, machine.token))] if machine.token else []
-        changes = rebuilding.reported(me, uses, [*map(_lease, store.leases)], stopped=bool(store.epoch.stopped))
+        changes = rebuilding.changes_for_report(
+            me, uses, [*map(_lease, store.leases)], stopped=bool(store.epoch.stopped)
+        )
         remembered = store.seen | {Holder(each.name, "", "") for each in world.machines}
         heard = store.heard | {machine.name}
         yield "reports", looked.writing(leases=_changed(store, changes), heard=heard, seen=remembered)
     elif store.epoch.stopped:
         sees = {holder: [LUN.lun] for holder in store.seen}
-        changes = rebuilding.rebuilt([*map(_lease, store.leases)], store.heard, sees, store.epoch.id)
+        changes = rebuilding.changes_for_rebuild([*map(_lease, store.leases)], store.heard, sees, store.epoch.id)
         yield "rebuilds the store", looked.writing(leases=_changed(store, changes), epoch=Epoch(10 * BUMP, "1"))
     else:
         yield "looks", looked
@@ -235,15 +246,15 @@ def _daemon(world: World, n: int) -> Iterator[Next]:
 def _join(world: World, n: int) -> Iterator[Next]:
     machine, store = world.machines[n], world.store
     words = dict(store.words)
-    own = words.pop(machine.name, Word("", 0, 0))
-    others = Company(words, {each.node: each.boot_id for each in store.sessions}, {h.node for h in store.seen})
+    own = words.pop(machine.name, JoinRecord("", 0, 0))
+    others = JoinPeers(words, {each.node: each.boot_id for each in store.sessions}, {h.node for h in store.seen})
     asked = 0 if machine.joined else machine.asked or store.revision + 1
     if asked != machine.asked or others.has_question(own.revision):
-        words[machine.name] = Word(machine.boot, store.revision + 1, asked)
+        words[machine.name] = JoinRecord(machine.boot, store.revision + 1, asked)
         yield "asks or answers", world.writing(words=frozenset(words.items())).having(n, asked=asked)
     # Time passes only after every node that is there has had its round.
     waited_s = max(ROUND_S, TTL_S) if all(each.looked for each in world.machines if each.linked) else 0.0
-    if machine.asked and others.lets_join(machine.asked, waited_s, TTL_S):
+    if machine.asked and others.allows_join(machine.asked, waited_s, TTL_S):
         yield "joins", world.having(n, joined=True, asked=0)
 
 
@@ -254,7 +265,9 @@ def _use(world: World, n: int) -> Iterator[Next]:
         yield "opens a session", world._replace(store=store._replace(sessions=store.sessions | {me}))
     if present.get(me.node) != me or machine.token or not machine.joined or "mount" not in world.left:
         return
-    ruling = judge([Claim(LUN)], me, (Witness(present, store.fenced).held(_lease(row)) for row in store.leases))
+    ruling = judge(
+        [Claim(LUN)], me, (NodeLiveness(present, store.fenced).with_liveness(_lease(row)) for row in store.leases)
+    )
     if not ruling.blocking:
         token = store.epoch.base + store.revision + 1
         granted = world.spending("mount").writing(leases=frozenset({Row(me.node, me.boot_id, token)}))
@@ -270,7 +283,7 @@ def _lease(row: Row) -> Lease:
     )
 
 
-def _changed(store: Store, changes: rebuilding.Changes) -> frozenset[Row]:
+def _changed(store: Store, changes: rebuilding.LeaseChanges) -> frozenset[Row]:
     rows = {row.node: row for row in store.leases}
     for lease in changes.put:
         holder = lease.holder

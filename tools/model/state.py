@@ -16,7 +16,7 @@ from enforcer.kernel.abi import GuardState as Entry
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import SELF_FENCING, Claim, Guarantee, Holder
-from enforcer.model.lifecycle import Phase, State, phase_at
+from enforcer.model.lifecycle import LeaseState, Phase, phase_at
 
 NAMES = ("node-1", "node-2")
 TICK_NS = 1_000_000_000
@@ -124,7 +124,7 @@ class Node(NamedTuple):
     daemon: bool = True
     adopted: bool = True
     inherited: bool = False  # its lease is from the daemon before, and the device had no path then
-    life: State = State()
+    life: LeaseState = LeaseState()
     mode: Mode = Mode.EX  # of the lease that it holds
     sure: int = 0
     told: int = 0
@@ -252,7 +252,7 @@ def _ranked(node: Node, rank: dict[int, int]) -> Node:
         sure=rank[node.sure],
         told=rank[node.told],
         scan=rank[node.scan],
-        life=State(life.phase, rank[life.token], rank[life.highest], life.stale, life.doubt),
+        life=LeaseState(life.phase, rank[life.token], rank[life.highest], life.stale, life.uncertain),
         answer=node.answer and node.answer._replace(token=rank[node.answer.token]),
         renewal=node.renewal and (node.renewal[0], rank[node.renewal[1]]),
     )
@@ -268,7 +268,7 @@ def free(faults: int) -> World:
 def forgotten(faults: int) -> World:
     """The store was restored from a copy: the first node has had higher tokens than it gives."""
     world = free(faults)
-    one = world.nodes[0]._replace(life=State(highest=AHEAD))
+    one = world.nodes[0]._replace(life=LeaseState(highest=AHEAD))
     return canonical(world.having(0, one)._replace(disk=Disk(highest=AHEAD)))
 
 
@@ -307,7 +307,7 @@ def _mounted(world: World, n: int, mode: Mode, token: int) -> World:
         use=2,
         using=mode,
         old=mode is Mode.CW,
-        life=State(Phase.LIVE, token, token),
+        life=LeaseState(Phase.LIVE, token, token),
         mode=mode,
         sure=token,
         told=token,

@@ -10,7 +10,7 @@ from functools import cache
 
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Holder, Lease
-from enforcer.stores.claims import Absences, Ruling, Witness, judge
+from enforcer.stores.claims import AbsenceTimes, NodeLiveness, Ruling, judge
 from tools.model.state import (
     FIGURES,
     NAMES,
@@ -45,9 +45,9 @@ def noted(node: Node, world: World, n: int) -> Node:
     other, record = 1 - n, world.store.records[1 - n]
     session = world.store.sessions[other]
     present = {NAMES[other]: Holder(NAMES[other], str(session.boot), "")} if session is not None else {}
-    known = Absences({(NAMES[other], str(boot)): -age for boot, age in node.absent})
+    known = AbsenceTimes({(NAMES[other], str(boot)): -age for boot, age in node.absent})
     holders = [Holder(NAMES[other], str(record.boot), "")] if record is not None else []
-    after = known.noted(present, holders, 0).since_ns
+    after = known.after_read(present, holders, 0).since_ns
     return node._replace(absent=tuple(sorted((int(boot), -since) for (_, boot), since in after.items())))
 
 
@@ -69,8 +69,8 @@ def _ruled(
     absent: tuple[tuple[int, int], ...],
     scenario: Scenario,
 ) -> Ruling:
-    away = Absences({(NAMES[1 - n], f"boot-{other}"): -age * TICK_NS for other, age in absent})
-    witness = Witness(
+    away = AbsenceTimes({(NAMES[1 - n], f"boot-{other}"): -age * TICK_NS for other, age in absent})
+    witness = NodeLiveness(
         {NAMES[i]: holder(i, live) for i, live in enumerate(sessions) if live},
         {(NAMES[i], f"boot-{dead}") for i, dead in fenced},
         away.gone(0, FIGURES),
@@ -99,7 +99,7 @@ def request(world: World, n: int, ruling: Ruling, told_before: int, scenario: Sc
         tuple(sorted(NAMES.index(h.lease.holder.node) for h in ruling.taken_over)),
         tuple(sorted(NAMES.index(name) for name in ruling.absent)),
         tuple(sorted(NAMES.index(name) for name, _ in ruling.silenced)),
-        ruling.fresh({resource: told_before}),
+        ruling.is_fresh({resource: told_before}),
     )
 
 

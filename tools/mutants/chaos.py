@@ -48,6 +48,6 @@ MUTANTS = (
         "tools/chaos/watch.py",
         '"start_revision": str(since)',
         '"start_revision": str(since - since)',
-        "tests/chaos/test_chaos_watch.py::test_every_revision_is_heard_at_a_time_that_can_be_relied_on",
+        "tests/chaos/test_chaos_watch.py::test_every_revision_is_received_at_a_time_that_can_be_relied_on",
     ),
 )

@@ -7,7 +7,8 @@ from tools.mutants.row import Mutant
 
 FENCING = "tests/cluster/test_fence_ipmilan.py"
 FAULT = (
-    "tests/cluster/test_conformance_of_views.py::test_a_fault_is_objected_to_as_long_as_it_lasts_and_its_end_is_heard"
+    "tests/cluster/test_conformance_of_views.py::"
+    "test_a_fault_is_objected_to_as_long_as_it_lasts_and_its_end_is_notified"
 )
 
 MUTANTS = (
@@ -15,8 +16,8 @@ MUTANTS = (
         "view-without-quorum",
         "A real cluster that has lost its quorum objects.",
         "enforcer/cluster/pacemaker/pacemaker_rules.py",
-        "    if not _is_quorate(picture) and not _relies_on_fencing(picture):\n",
-        "    if picture.votes.total == 0:\n",
+        "    if not _is_quorate(context) and not _relies_on_fencing(context):\n",
+        "    if context.votes.total == 0:\n",
         FAULT,
         (f"{FAULT}[pacemaker-no-quorum]",),
     ),
@@ -60,7 +61,7 @@ MUTANTS = (
         "Who is on again once a real agent has seen it off is not off.",
         "enforcer/cluster/fence_agent.py",
         'last = await _call(agent, node, "status")',
-        'last = _Answer(IS_OFF, "", b"OFF")',
+        'last = _AgentResult(IS_OFF, "", b"OFF")',
         f"{FENCING}::test_one_that_is_on_again_once_its_agent_has_seen_it_off_is_not_off",
     ),
     Mutant(

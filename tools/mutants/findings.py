@@ -12,8 +12,8 @@ MUTANTS = (
         "peer-audit-unseen",
         "A peer in mode audit can write unasked.",
         "enforcer/health/peers.py",
-        "_UNASKED = (Guard.OFF, Guard.AUDIT)",
-        "_UNASKED = (Guard.OFF,)",
+        "_NOT_ENFORCED = (GuardLevel.OFF, GuardLevel.AUDIT)",
+        "_NOT_ENFORCED = (GuardLevel.OFF,)",
         f"{_PEERS}::test_both_nodes_name_the_peer_and_the_disk",
     ),
     Mutant(

@@ -41,7 +41,8 @@ MUTANTS = (
         "stale-token-accepted",
         "A token lower than one ever seen is no lease.",
         "enforcer/model/lifecycle.py",
-        "    if token < state.highest:\n        return _unknown(state, token), (Action.REFUSE, Action.PUBLISH)\n",
+        "    if token < state.highest:\n"
+        "        return _after_stale_token(state, token), (LeaseAction.REFUSE, LeaseAction.PUBLISH)\n",
         "",
         MODEL,
     ),
@@ -65,16 +66,17 @@ MUTANTS = (
         "table-not-closed-first",
         "Nothing new starts while a lease is being given back.",
         "enforcer/model/lifecycle.py",
-        "                return replace(state, phase=Phase.CLOSING, doubt=False), (Action.PUBLISH, Action.LOOK)\n",
-        "                return replace(state, phase=Phase.CLOSING, doubt=False), (Action.LOOK,)\n",
+        "                return replace(state, phase=Phase.CLOSING, uncertain=False), "
+        "(LeaseAction.PUBLISH, LeaseAction.LOOK)\n",
+        "                return replace(state, phase=Phase.CLOSING, uncertain=False), (LeaseAction.LOOK,)\n",
         MODEL,
     ),
     Mutant(
         "grant-not-freshened",
         "Blocks that another node has changed are not read from the cache.",
         "enforcer/model/lifecycle.py",
-        "    after = State(Phase.LIVE, token, token, stale)\n",
-        "    stale = False\n    after = State(Phase.LIVE, token, token, stale)\n",
+        "    after = LeaseState(Phase.LIVE, token, token, stale)\n",
+        "    stale = False\n    after = LeaseState(Phase.LIVE, token, token, stale)\n",
         MODEL,
     ),
     Mutant(

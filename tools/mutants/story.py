@@ -14,7 +14,7 @@ from tools.mutants.row import Mutant, steps
 PERMITTED, REFUSED = "tests/vm/story/test_permitted.py", "tests/vm/story/test_refused.py"
 WAITING, DEAD = "tests/vm/gate/test_waiting.py", "tests/vm/failures/test_dead_daemon.py"
 SETS, RACES, STORY = "tests/vm/disks/test_sets.py", "tests/vm/gate/test_races.py", "tests/vm/story/test_story.py"
-EVERY_WAY = "test_every_way_of_the_second_node_is_refused_and_the_storage_saw_no_write"
+EVERY_WAY = "test_every_access_method_of_the_second_node_is_refused_and_the_storage_saw_no_write"
 DIRTY = f"{STORY}::test_a_dirty_journal_is_not_replayed"
 TO_REFUSALS = steps(STORY, "test_the_first_node_mounts", EVERY_WAY)
 TO_STRANDED = steps(
@@ -153,7 +153,7 @@ ERRNO = (
         "told-by-mount-alone",
         "So does a caller of fsconfig(2).",
         "enforcer/daemon/reporting/recorder.py",
-        " and began and not verdict.told:\n",
+        " and began and not verdict.shown_to_caller:\n",
         ' and began and intent.caller.syscall == "mount":\n',
         f"{REFUSED}::test_the_refused_caller_reads_one_line_on_its_terminal",
     ),
@@ -162,15 +162,16 @@ ERRNO = (
         "A store out of reach refuses, and the record says so.",
         "enforcer/stores/etcd/store.py",
         "        except TimeoutError:\n"
-        "            if self._joining is not None and self._joining.waits:\n"
-        '                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again", joining=True)\n'
+        "            if self._joining is not None and self._joining.is_waiting:\n"
+        '                return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try '
+        'again", join_wait_reason=True)\n'
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'
-        '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
+        '            return Denied(LeaseStatus.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
-        "            return Denied.by(error)\n",
+        "            return Denied.from_error(error)\n",
         "        except (TimeoutError, EnforcerError):\n"
-        "            me, now, none = self.holder, utc_now(), Guarantee.NONE\n"
-        "            mine = (Lease(c.resource, c.mode, me, 1, now, none, {}) for c in claims)\n"
+        "            me, snapshot, none = self.holder, utc_now(), Guarantee.NONE\n"
+        "            mine = (Lease(c.resource, c.mode, me, 1, snapshot, none, {}) for c in claims)\n"
         "            return Granted(1, tuple(mine), True)\n",
         f"{REFUSED}::test_a_store_out_of_reach_refuses_and_says_so",
     ),
@@ -181,7 +182,7 @@ WAITING_MUTANTS = (
         "interrupt-ignored",
         "A mount that waits ends within a second of a signal.",
         "enforcer/kernel/upcall.py",
-        "self._interrupt(fuse.interrupted_unique(request))",
+        "self._interrupt(fuse.parse_interrupt(request))",
         "pass",
         f"{WAITING}::test_a_waiting_mount_ends_within_a_second_of_a_signal",
     ),
@@ -212,21 +213,24 @@ DEAD_MUTANTS = (
         "bad-policy-opens-the-gate",
         "A daemon that does not start for a mistake in the policy leaves the gate shut.",
         "enforcer/daemon/main.py",
-        "    first_policy(chosen, given=bool(options.policy))  # its mistakes are told on any machine\n",
-        "    try:\n        first_policy(chosen, given=bool(options.policy))\n"
-        "    except EnforcerError:\n        _detach(chosen)\n        raise\n",
-        f"{DEAD}::test_a_mistake_without_a_copy_keeps_the_daemon_down_and_the_gate_shut",
+        "    load_first_policy(loaded_settings, given=bool(options.policy))  # its mistakes are told on any machine\n",
+        "    try:\n"
+        "        load_first_policy(loaded_settings, given=bool(options.policy))\n"
+        "    except EnforcerError:\n"
+        "        _detach(loaded_settings)\n"
+        "        raise\n",
+        f"{DEAD}::test_an_error_without_a_copy_keeps_the_daemon_down_and_the_gate_shut",
     ),
     Mutant(
         "refused-without-a-remedy",
         "A daemon that starts without its store refuses, and says why and what to do.",
         "enforcer/stores/etcd/store.py",
-        '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
+        '            return Denied(LeaseStatus.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
-        "            return Denied.by(error)\n",
-        "            return Denied(Standing.UNKNOWN, reason)\n"
+        "            return Denied.from_error(error)\n",
+        "            return Denied(LeaseStatus.UNKNOWN, reason)\n"
         "        except EnforcerError as error:\n"
-        "            return Denied(Standing.UNKNOWN, str(error))\n",
+        "            return Denied(LeaseStatus.UNKNOWN, str(error))\n",
         "tests/simulation/leases/test_restarts.py::test_a_daemon_that_starts_without_its_store_says_so_and_refuses",
     ),
     Mutant(
@@ -286,7 +290,7 @@ RACES_MUTANTS = (
         "bpf/gate.h",
         "\tif (!may_mount_devices())\n",
         "\tif (0)\n",
-        f"{RACES}::test_who_may_not_mount_takes_no_lease_by_trying",
+        f"{RACES}::test_a_caller_that_may_not_mount_takes_no_lease_by_trying",
     ),
     Mutant(
         "silent-node-forgotten",

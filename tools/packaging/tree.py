@@ -14,7 +14,7 @@ from enforcer import __version__
 from enforcer.cli import completions
 from enforcer.install import layout
 from enforcer.install.layout import File
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from tools.packaging.bpf import ROOT
 
 DOCS = "usr/share/doc/mount-enforcer"
@@ -31,7 +31,7 @@ def lay_out(top: Path, modules: str, prefix: Path = Path("/usr")) -> None:
 
     The object must be compiled. Raises OSError.
     """
-    root = Root(top)
+    root = InstallRoot(top)
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     for source, target in {"enforcer": "enforcer", **wheel["force-include"]}.items():
         shutil.copytree(ROOT / source, root.at(modules) / target, ignore=shutil.ignore_patterns("__pycache__", ".*"))

@@ -16,6 +16,6 @@ class Deadlines(DictTable):
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
 
-    def get(self, _key: int | bytes, _default: object = None) -> abi.Deadline:
+    def get(self, _key: int | bytes, _default: object = None) -> abi.DeadlineEntry:
         told = read_deadline(self._run_dir)
-        return abi.Deadline(deadline_ns=told.stop_ns if told else 0)
+        return abi.DeadlineEntry(deadline_ns=told.stop_ns if told else 0)

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from enforcer.daemon.judging.gate import Answers, Gate
+from enforcer.daemon.judging.gate import Gate, UpcallHandler
 from enforcer.kernel import abi, events
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
@@ -31,7 +31,7 @@ def c_text(text: str, size: int) -> ctypes.Array[ctypes.c_ubyte]:
 class FakeGate:
     """The daemon takes it for its ``Gate``. ``fails``: the step that the kernel refuses: load, serve or enforce."""
 
-    requests: Answers  # these three are the daemon's, once it serves
+    requests: UpcallHandler  # these three are the daemon's, once it serves
     tells: Callable[[events.KernelEvent], None]
     lost: Callable[[str], None]
 
@@ -56,7 +56,7 @@ class FakeGate:
             self.ended = True
 
     async def serve(
-        self, answers: Answers, handle: Callable[[events.KernelEvent], None], *, lost: Callable[[str], None]
+        self, answers: UpcallHandler, handle: Callable[[events.KernelEvent], None], *, lost: Callable[[str], None]
     ) -> None:
         self.requests = answers
         self.tells = handle
@@ -88,12 +88,12 @@ class FakeGate:
         unique = next(self.numbers)
         self.waiting[unique] = deliver
         self.tables.asks.put(ask.tid, ask)
-        self.to_daemon(self.requests.asked, ask.tid, unique)
+        self.to_daemon(self.requests.on_ask, ask.tid, unique)
         return unique
 
     def tell(self, kind: abi.EventKind, dev: DevNum, **fields: object) -> None:
         """Make an event with these fields of ``abi.Event``, and send it."""
-        event = events.decode(bytes(abi.Event(kind=kind, dev=dev.to_kernel(), **fields)))
+        event = events.decode(bytes(abi.RawEvent(kind=kind, dev=dev.to_kernel(), **fields)))
         assert event is not None
         self.send(event)
 
@@ -138,9 +138,9 @@ class AskingGate(FakeGate):
 
     async def try_open(self, dev: DevNum) -> int:
         """Open a device for writing. Returns the errno, or 0."""
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1, unpermitted=1))
+        self.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry(uses=1, unpermitted=1))
         reply = await self.ask(abi.Op.FILE_OPEN, dev=dev.to_kernel())
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=0 if reply.verdict else 1))
+        self.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry(uses=0 if reply.verdict else 1))
         return -int(reply.verdict)
 
     async def mount(self, dev: DevNum, tgid: int = 0) -> int:
@@ -150,13 +150,13 @@ class AskingGate(FakeGate):
         number = dev.to_kernel()
         reply = await self.ask(abi.Op.SB_MOUNT, tgid=tgid, dev=number, fstype=fstype, flags=flags, syscall_nr=_MOUNT)
         if not reply.verdict:
-            self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+            self.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry(uses=1))
             self.tell(abi.EventKind.MOUNT_DONE, dev, intent=reply.intent)
         return -int(reply.verdict)
 
     def end_use(self, dev: DevNum) -> None:
         """End the only use of a device."""
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger())
+        self.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry())
         self.tell(abi.EventKind.USE_END, dev)
 
     async def close(self, dev: DevNum) -> None:

@@ -13,18 +13,18 @@ from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
-from enforcer.daemon.leases.grant.binding import Binding
+from enforcer.daemon.leases.grant.binding import TermsBinding
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.ledger import Tell
+from enforcer.daemon.leases.ledger import LedgerListener
 from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.reservations.bystanders import Bystanders
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.wiring.lease_parts import make_leases
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, NodeRecord
@@ -50,10 +50,10 @@ class _NoOtherNodes:
 def lab_leases(
     client: LeaseClient,
     devices: Devices,
-    uses: Uses,
+    uses: UseCounts,
     disks: DiskAccess,
     reservations: Reservations,
-    tell: Tell = ignore,
+    tell: LedgerListener = ignore,
     *,
     paths: PathChecks | None = None,
 ) -> Leases:
@@ -61,7 +61,7 @@ def lab_leases(
 
     No round tells it of other nodes, so the check for their unleased uses reads an empty list of them.
     """
-    store, me, state = client.store, client.me, StoreState()
+    store, me, state = client.store, client.me, StoreHealth()
     cluster = RememberedCluster(store, me, lambda: None)
     peers = PeerUses(cast(LeaseStore, _NoOtherNodes()), me, devices.other_nodes)
     return make_leases(
@@ -72,7 +72,7 @@ def lab_leases(
         reservations,
         tell,
         paths=paths or PathChecks(devices, disks, ignore, killed=()),
-        binding=Binding(disks.root / "no-leases", state, lambda: None),
+        binding=TermsBinding(disks.root / "no-leases", state, lambda: None),
         checks=GrantChecks(peers, cluster, uses, state, ignore_async),
         fences_itself=lambda: False,
         is_stopped=lambda _: False,
@@ -85,10 +85,10 @@ class _NoUses:
     def luns(self) -> Collection[str]:
         return ()
 
-    def live_on(self, lun: str) -> str:
+    def describe_live_use(self, lun: str) -> str:
         return ""
 
-    async def on_lun(self, lun: str, *, anew: bool) -> str:
+    async def describe_use(self, lun: str, *, force_read: bool) -> str:
         return ""
 
 
@@ -106,7 +106,7 @@ def lab_promises(
     devices: Catalogue,
     run_dir: Path,
     *,
-    store: StoreState,
+    store: StoreHealth,
     root: Path,
     used: Callable[[ResourceId], bool] = lambda _: False,
     members: Callable[[Collection[ResourceId]], Iterable[ResourceId]] = lambda _: (),

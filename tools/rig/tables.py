@@ -41,7 +41,7 @@ class DictTable(dict[int, Any]):
     def delete(self, key: int) -> bool:
         return self.pop(key, None) is not None
 
-    def each_key(self) -> Iterator[bytes]:
+    def iter_keys(self) -> Iterator[bytes]:
         for key in list(self):
             yield key.to_bytes(8, "little")
 
@@ -55,7 +55,7 @@ class NameTable(dict[bytes, Any]):
     def delete(self, key: bytes) -> bool:
         return self.pop(key, None) is not None
 
-    def each_key(self) -> Iterator[bytes]:
+    def iter_keys(self) -> Iterator[bytes]:
         return iter(list(self))
 
 
@@ -68,7 +68,7 @@ class DictTables(Tables):
         self.local_names = cast(Any, NameTable())
         self.types: dict[str, object] = {}
 
-    def fstype(self, name: str, handling: object) -> None:
+    def set_fstype(self, name: str, handling: object) -> None:
         self.types[name] = handling
 
     def fstype_names(self) -> set[str]:

@@ -11,7 +11,7 @@ from enforcer.storage.uevents import Uevent, UeventSocket
 
 
 class Uevents(UeventSocket):
-    """For ``Start.uevents``."""
+    """For ``StartOptions.uevents``."""
 
     def __init__(self) -> None:
         self._waiting: list[Uevent] = []

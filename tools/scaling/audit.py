@@ -19,7 +19,7 @@ from typing import Final
 
 from enforcer.audit.read.following import follow
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.reading import LogReader
 from enforcer.audit.record import Origin, build, event_id, stamp
 from enforcer.cli.main import main
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
@@ -103,6 +103,6 @@ def _prepare(logs: dict[int, Path], command: str) -> Callable[[int], Callable[[]
 
 
 def _begin(path: Path) -> None:
-    for record in follow(Reading(), path, ALL, 10):
+    for record in follow(LogReader(), path, ALL, 10):
         if record is None:
             return

@@ -19,11 +19,11 @@ from statistics import median
 from typing import Any
 
 from enforcer import settings
-from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.base.tasks import Tasks
-from enforcer.daemon.base.workers import Workers
-from enforcer.daemon.service import kept_for_good
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.assembly import DaemonParts, assemble
+from enforcer.daemon.base.tasks import DaemonTasks
+from enforcer.daemon.base.workers import WorkerPool
+from enforcer.daemon.service import freeze_allocations
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import ResourceId
@@ -120,10 +120,10 @@ async def measured(luns: int, where: Path, watch: Watch, settle_s: float = SETTL
     await _lease_all(luns, where)
     gate = FakeGate()
     for dev in many_luns.numbers(luns):
-        gate.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+        gate.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry(uses=1))
         gate.tables.supers.put(dev.to_kernel() << 32, abi.Super(dev=dev.to_kernel(), since_ns=1))
-    asyncio.get_running_loop().set_default_executor(Workers())
-    start = Start(
+    asyncio.get_running_loop().set_default_executor(WorkerPool())
+    start = StartOptions(
         settings.load(where / "enforcer.toml"),
         pinned=False,
         root=where / "root",
@@ -131,8 +131,8 @@ async def measured(luns: int, where: Path, watch: Watch, settle_s: float = SETTL
     )
     async with AsyncExitStack() as stack:
         async with watch.phase("a restart: everything is leased again"):
-            with kept_for_good():
-                parts = await put_together(start, gate.in_force(), Tasks(), stack)
+            with freeze_allocations():
+                parts = await assemble(start, gate.in_force(), DaemonTasks(), stack)
             while not all(_live(gate, dev.to_kernel()) for dev in many_luns.numbers(luns)):  # noqa: ASYNC110, none tells
                 await asyncio.sleep(0.05)
         await asyncio.sleep(settle_s)
@@ -140,14 +140,14 @@ async def measured(luns: int, where: Path, watch: Watch, settle_s: float = SETTL
     return watch.phases
 
 
-async def _work(parts: Parts, watch: Watch, where: Path) -> None:
+async def _work(parts: DaemonParts, watch: Watch, where: Path) -> None:
     await watch.idle()
     async with watch.phase("enforcer who"):
         await _ask(where, "who")
     async with watch.phase("a reload of the policy"):
-        await parts.reload.now()
+        await parts.reload.reload()
     async with watch.phase("a rescan: every disk has changed"):
-        await parts.devices.scanner.look_again()
+        await parts.devices.scanner.scan_all()
 
 
 def _live(gate: FakeGate, dev: int) -> bool:

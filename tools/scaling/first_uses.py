@@ -26,18 +26,18 @@ from typing import Any, TypeVar, cast
 from unittest import mock
 
 from enforcer import settings
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.loop import Loop
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.loop import DaemonLoop
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.leases.grant import peer_uses
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.node.files import Beat, read_promises, write_beat
+from enforcer.node.files import RevokerHeartbeat, read_promises, write_heartbeat
 from enforcer.stores.etcd.store import EtcdStore
-from enforcer.stores.http.http1 import Connection
+from enforcer.stores.http.http1 import HttpConnection
 from enforcer.stores.sanlock import area
 from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.util.clock import boot_ns
@@ -105,7 +105,7 @@ def first_uses(
         return runner.run(_first_uses(server, where, count, elsewhere, luns))
 
 
-class _CountingLoop(Loop):
+class _CountingLoop(DaemonLoop):
     def __init__(self) -> None:
         self._stopped_s = -math.inf
         self._work_now: Work | None = None
@@ -126,19 +126,19 @@ class _CountingLoop(Loop):
 
     @contextlib.contextmanager
     def counting_requests(self) -> Iterator[None]:
-        send = self._awaited(Connection.send)
+        send = self._awaited(HttpConnection.send)
         read = area._pread
         write = area._pwrite
 
-        async def counted(connection: Connection, method: str, path: str, payload: bytes, headers: Any) -> Any:
+        async def counted(connection: HttpConnection, method: str, path: str, payload: bytes, headers: Any) -> Any:
             status, body = await send(connection, method, path, payload, headers)
             self._count(payload + body)
             return status, body
 
         with (
-            mock.patch.object(Connection, "send", counted),
-            mock.patch.object(Connection, "open", self._awaited(Connection.open)),
-            mock.patch.object(SanlockStore, "_within", self._awaited(SanlockStore._within)),
+            mock.patch.object(HttpConnection, "send", counted),
+            mock.patch.object(HttpConnection, "open", self._awaited(HttpConnection.open)),
+            mock.patch.object(SanlockStore, "_run_with_timeout", self._awaited(SanlockStore._run_with_timeout)),
             mock.patch.object(area, "_pread", lambda fd, at, size: self._count(read(fd, at, size))),
             mock.patch.object(area, "_pwrite", lambda fd, at, data: write(fd, at, self._count(data))),
             mock.patch.object(area, "time", SimpleNamespace(monotonic=self.time)),  # it gets deadlines of this loop
@@ -168,7 +168,7 @@ class _CountingLoop(Loop):
         """No timer is due within, unless that takes so long that something must hang."""
         self._stopped_s = time.monotonic()
         try:
-            with mock.patch.object(peer_uses, "CURRENT_S", WITHIN_S):  # the last round ages by the boot clock
+            with mock.patch.object(peer_uses, "VIEW_VALID_S", WITHIN_S):  # the last round ages by the boot clock
                 yield
         finally:
             self._stopped_s = -math.inf
@@ -231,7 +231,7 @@ async def whole_daemon(
         await _use_elsewhere(joined, range(count, count + 2 * elsewhere), luns)
         stand_in_for_keeper(gate, where)
         start = _machine(where, joined, disks or Disks(where / "root"), count + 2 * elsewhere, luns)
-        await put_together(start, gate.in_force(), Tasks(), stack)
+        await assemble(start, gate.in_force(), DaemonTasks(), stack)
         if elsewhere and not isinstance(server, ControlPlane):  # there, a node learns of a lease when it asks
             await gate.until(device(count, luns), abi.GuardState.ELSEWHERE)
         await gate.open(device(0, luns))  # a daemon does some things only once
@@ -242,8 +242,8 @@ async def whole_daemon(
 def stand_in_for_keeper(gate: AskingGate, where: Path) -> None:
     """Write a deadline and a beat of the revoker that outlast the count."""
     end_ns = boot_ns() + TTL_S * 10**9
-    gate.tables.deadline.put(0, abi.Deadline(deadline_ns=end_ns))
-    write_beat(where / "run", Beat(end_ns, os.getpid(), removes=True))
+    gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=end_ns))
+    write_heartbeat(where / "run", RevokerHeartbeat(end_ns, os.getpid(), removes=True))
 
 
 def device(number: int, luns: bool) -> DevNum:
@@ -251,7 +251,7 @@ def device(number: int, luns: bool) -> DevNum:
     return DevNum(many_luns.MAJOR, number) if luns else map_of(number)
 
 
-def _machine(where: Path, joined: Joined, disks: Disks, count: int, luns: bool) -> Start:
+def _machine(where: Path, joined: Joined, disks: Disks, count: int, luns: bool) -> StartOptions:
     store = "[store]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in joined.settings.items())
     (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
     lost = CUT if isinstance(joined.other, EtcdStore) else ""  # as its stand-in for the keeper has it
@@ -262,7 +262,7 @@ def _machine(where: Path, joined: Joined, disks: Disks, count: int, luns: bool) 
             machine.lun(f"sd{dev.minor}", dev, many_luns.name(dev.minor), size=many_luns.SECTORS)
     else:
         make_group(disks, count)
-    return Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
+    return StartOptions(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
 
 
 async def _use_elsewhere(joined: Joined, numbers: range, luns: bool) -> None:
@@ -274,7 +274,7 @@ async def _use_elsewhere(joined: Joined, numbers: range, luns: bool) -> None:
         assert isinstance(granted, Granted), granted
         if number in numbers[len(numbers) // 2 :]:
             await store.release_all(
-                [CleanRelease(resource, store.holder.node, "", "clean", extents).under(granted.token)]
+                [CleanRelease(resource, store.holder.node, "", "clean", extents).to_release(granted.token)]
             )
 
 

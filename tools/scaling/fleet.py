@@ -27,7 +27,7 @@ from statistics import median
 
 from enforcer.daemon.reconcile.reconcile import EVERY_S
 from enforcer.stores.etcd.connection.api import Etcd, get, get_prefix, put
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from tools.lab.servers.etcd import EtcdError, EtcdServer
 from tools.rig import many_luns
 from tools.scaling.curve import Curve
@@ -93,8 +93,8 @@ async def _rounds(members: Sequence[Member], site: Site, meter: Meter, fleet: Fl
 
     async def once() -> None:
         for daemon in daemons:
-            await daemon.reconciler.once()
-            assert not daemon.state.trouble, daemon.state.trouble
+            await daemon.reconciler.run_once()
+            assert not daemon.state.error, daemon.state.error
 
     async def quiet() -> None:
         for _ in range(ROUNDS):
@@ -123,7 +123,7 @@ def _mean(costs: Sequence[Cost]) -> Cost:
 
 async def two_calls_s(member: Member, site: Site) -> float:
     """How long it takes to read and to write as little as a lease takes."""
-    etcd, key = Etcd(member.client), f"{Layout(site.cluster).root}bare/{member.holder.node}"
+    etcd, key = Etcd(member.client), f"{KeyLayout(site.cluster).root}bare/{member.holder.node}"
     began = time.perf_counter()
     await etcd.read([get_prefix(key)], budget_s=WITHIN_S)
     await etcd.write([], [put(key, b"x" * 200)], budget_s=WITHIN_S)
@@ -144,7 +144,7 @@ async def _lease_by_calls(member: Member, site: Site) -> float:
 async def _read(client: CountingClient, site: Site) -> None:
     etcd = Etcd(client)
     for _ in range(READS):
-        await etcd.read([get(Layout(site.cluster).root)], budget_s=WITHIN_S)
+        await etcd.read([get(KeyLayout(site.cluster).root)], budget_s=WITHIN_S)
 
 
 async def _renew(members: Sequence[Member]) -> None:

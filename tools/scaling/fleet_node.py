@@ -15,19 +15,19 @@ from enforcer.cluster.view import NoCluster
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
-from enforcer.daemon.health.coverage import Coverage
-from enforcer.daemon.health.report import Report
-from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.health.coverage import PolicyCoverage
+from enforcer.daemon.health.report import HealthReport
+from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
-from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.requests.stages.consent import ManagerStage
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.model.lease import Claim, Granted, Holder
@@ -100,7 +100,7 @@ class Daemon(NamedTuple):
     """The parts of a node's daemon that are measured."""
 
     reconciler: Reconciler  # what it does every few seconds
-    state: StoreState  # what it thinks of the store
+    state: StoreHealth  # what it thinks of the store
     devices: Devices
     leases: Leases
 
@@ -119,28 +119,30 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         alone=False,
         outdated=no_outdated_stacks(),
     )
-    devices.scanner.rescan()
-    uses, state = Uses(tables, disks), StoreState()
+    devices.scanner.initial_scan()
+    uses, state = UseCounts(tables, disks), StoreHealth()
     reserved = ReservedLuns((), site.root, member.holder.boot_id)
     reservations = Reservations(
-        devices, member.store, member.holder, disks, reserved, uses.of, notice=ignore, bystanders=no_bystanders()
+        devices, member.store, member.holder, disks, reserved, uses.counts_of, notice=ignore, bystanders=no_bystanders()
     )
     leases = lab_leases(
         LeaseClient(member.store, member.holder, lambda: None, multi_attached=None), devices, uses, disks, reservations
     )
     uncounted = UncountedUses(devices, uses, disks)
-    conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None, in_handovers=dict)
+    conflicts = ConflictTracker(
+        member.store.conflict_board(), devices.entries, member.holder, lambda *_: None, in_handovers=dict
+    )
     covered = CoveredUses(
         devices,
         leases,
-        Consent(NoCluster(), leases, lvm_programs=()),
+        ManagerStage(NoCluster(), leases, lvm_programs=()),
         conflicts,
         lambda *_: None,
         pools=None,
         writers=UnleasedWriters(devices, uncounted, disks),
     )
-    coverage = Coverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
-    report = Report(
+    coverage = PolicyCoverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
+    report = HealthReport(
         member.holder,
         policy,
         coverage,
@@ -150,7 +152,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         warnings=list,
         agents=(),
     )
-    neighbours = Neighbours(
+    neighbours = NeighbourExchange(
         member.store,
         devices,
         policy,
@@ -177,7 +179,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         uncounted,
         covered,
         state,
-        on_look=(),
+        on_store_read=(),
         on_leases=(),
         report=None,
         pause=asyncio.sleep,

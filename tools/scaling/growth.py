@@ -20,11 +20,11 @@ from unittest import mock
 
 from enforcer import settings
 from enforcer.cli.main import main
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.standby.readiness import Readiness
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.standby.readiness import StandbyReadiness
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
@@ -59,7 +59,10 @@ class Calls(NamedTuple):
 def queries(url: str, where: Path, volumes: int) -> dict[str, Calls]:
     """Count each query on a node that holds so many volumes of a LUN. Another node holds as many."""
     # After some seconds, the check of a standby reports the made-up peer. Only a slow run would count that finding.
-    with asyncio.Runner(loop_factory=_CountingLoop) as runner, mock.patch.object(Readiness, "hear", autospec=True):
+    with (
+        asyncio.Runner(loop_factory=_CountingLoop) as runner,
+        mock.patch.object(StandbyReadiness, "on_leases", autospec=True),
+    ):
         return runner.run(_queries(url, where, volumes))
 
 
@@ -109,11 +112,11 @@ def start_with_exports(where: Path, exports: int) -> int:
 
 async def _start(where: Path, exports: int) -> int:
     gate, root = AskingGate(), where / "root"
-    start = Start(settings.load(where / "enforcer.toml"), pinned=False, root=root, disks=Disks(root))
+    start = StartOptions(settings.load(where / "enforcer.toml"), pinned=False, root=root, disks=Disks(root))
     async with contextlib.AsyncExitStack() as stack:
 
         async def until_leased() -> None:
-            await put_together(start, gate.in_force(), Tasks(), stack)
+            await assemble(start, gate.in_force(), DaemonTasks(), stack)
             for dev in many_luns.numbers(exports):
                 await gate.until(dev, GuardState.LIVE)
 
@@ -138,7 +141,7 @@ async def _rounds(url: str, where: Path, nodes: int, luns: int, once: Callable[[
         joined = await join(url, where, stack)
         stand_in_for_keeper(gate, where)
         start = _machine(where, joined, Disks(where / "root"), luns, luns=True)
-        await put_together(start, gate.in_force(), Tasks(), stack)
+        await assemble(start, gate.in_force(), DaemonTasks(), stack)
         mine = next(each for each in await joined.other.nodes() if each.holder.node == "node-1")
         peers = [joined.other, *[await etcd_peer(joined, number, stack) for number in range(3, nodes + 1)]]
         for peer in peers:

@@ -12,21 +12,21 @@ from pathlib import Path
 from typing import NamedTuple, cast
 from unittest import mock
 
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.node.identity import holder, write_session
-from enforcer.settings import Store, StoreKind
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.stores.etcd import joining
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.etcd.store import EtcdStore
-from enforcer.stores.kubernetes.connection.api import Api
-from enforcer.stores.kubernetes.nodes.standing import Standing
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
+from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from enforcer.stores.sanlock import area, initialise
 from enforcer.stores.sanlock import store as sanlock_store
-from enforcer.stores.sanlock.client import SanlockDaemon, Space
+from enforcer.stores.sanlock.client import LockSpace, SanlockDaemon
 from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.servers.sanlock import SanlockHosts, create
@@ -37,7 +37,7 @@ TTL_S = 600  # nobody renews a session here
 WITHIN_S = 120
 IMAGE = "shared.img"  # the disk of the sanlock store, below ``where``; it is made unless it is there
 CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "5s"\n'
-_TIERS = Tiers(cut_s=5)
+_TIERS = FencingTiers(cut_s=5)
 _OTHER = Holder("node-2", "boot-2", "session-2")
 
 
@@ -84,9 +84,9 @@ async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncE
     image = where / IMAGE
     if not image.exists():
         create(image)
-        os.truncate(image, area.Geometry(area.HOSTS, area.BODY_BYTES, 0, "").end)
-    await initialise.make(str(image), cluster, 1, hosts.host(1).socket)
-    ours = Space(cluster, str(image), 1, 1)
+        os.truncate(image, area.AreaGeometry(area.HOSTS, area.BODY_BYTES, 0, "").end)
+    await initialise.initialise_area(str(image), cluster, 1, hosts.host(1).socket)
+    ours = LockSpace(cluster, str(image), 1, 1)
     theirs = replace(ours, host_id=2)
     daemons = {space: SanlockDaemon(hosts.host(space.host_id).socket) for space in (ours, theirs)}
     for space, daemon in daemons.items():
@@ -107,15 +107,17 @@ async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncE
 async def _kubernetes(plane: ControlPlane, where: Path, stack: AsyncExitStack) -> Joined:
     async def node(who: Holder, run_dir: Path, state_dir: Path) -> tuple[str, KubernetesStore]:
         pem = str(plane.kubelet_identity(who.node))
-        access = Store(StoreKind.KUBERNETES, endpoints=(plane.url,), ca=str(plane.ca), cert=pem, key=pem, ttl_s=TTL_S)
-        api = Api(access)
+        access = StoreSettings(
+            StoreKind.KUBERNETES, endpoints=(plane.url,), ca=str(plane.ca), cert=pem, key=pem, ttl_s=TTL_S
+        )
+        api = KubernetesApi(access)
         stack.push_async_callback(api.close)
         facts = await KubernetesSession(api, access, who, run_dir, state_dir).open()
         write_session(run_dir, facts)
         return pem, KubernetesStore(api, who, access.deadlines(), run_dir, lambda: facts)
 
     plane.wipe()
-    stack.enter_context(mock.patch.object(Standing, "joining", ""))  # no other daemon will answer
+    stack.enter_context(mock.patch.object(StoreReadiness, "join_wait_reason", ""))  # no other daemon will answer
     _, other = await node(_OTHER, where, where)
     pem, _ = await node(holder("node-1", where / "run"), where / "run", where / "state")
     proof = {"ca": str(plane.ca), "cert": pem, "key": pem}

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from enforcer.model.lease import Granted, Holder
 from enforcer.policy.rules import RuleMode
-from enforcer.settings import Store, StoreKind
-from enforcer.stores.http.http1 import Connection
-from enforcer.stores.kubernetes.connection.api import Api, Json
+from enforcer.settings import StoreKind, StoreSettings
+from enforcer.stores.http.http1 import HttpConnection
+from enforcer.stores.kubernetes.connection.api import Json, KubernetesApi
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from enforcer.util.clock import boot_ns
@@ -26,7 +26,7 @@ TTL_S = 7200  # one process plays all nodes, and a node that has not renewed for
 IMAGES = 50  # a kubelet lists at most so many in its Node (nodeStatusMaxImages)
 
 
-class CountingApi(Api):
+class CountingApi(KubernetesApi):
     """The product's client. It counts its requests, and the bytes of their bodies in both ways."""
 
     traffic = Traffic(0, 0)
@@ -36,7 +36,7 @@ class CountingApi(Api):
         self.traffic = Traffic(self.traffic.requests + 1, self.traffic.bytes + len(payload) + len(raw))
         return status, raw
 
-    def _take_idle(self, epoch: object) -> Connection | None:
+    def _take_idle(self, epoch: object) -> HttpConnection | None:
         """A real node asks often enough to keep its connection. Here its next turn may come later."""
         self._idle = [(line, math.inf) for line, _ in self._idle]
         return super()._take_idle(epoch)
@@ -55,13 +55,15 @@ class KubernetesNode(Node):
         root, pem, first = place / name, str(plane.kubelet_identity(name)), 1 + number * (VOLUMES + 1)
         many_luns.make(root, VOLUMES + 1, mounted=0, named=[*range(first, first + VOLUMES), COMMON])
         self.spare = many_luns.name(first + VOLUMES)  # a LUN that nobody holds
-        access = Store(StoreKind.KUBERNETES, endpoints=(plane.url,), ca=str(plane.ca), cert=pem, key=pem, ttl_s=TTL_S)
+        access = StoreSettings(
+            StoreKind.KUBERNETES, endpoints=(plane.url,), ca=str(plane.ca), cert=pem, key=pem, ttl_s=TTL_S
+        )
         self.holder, self.client = Holder(name, name.rjust(36, "0"), name.rjust(32, "0")), CountingApi(access)
         self.session = KubernetesSession(self.client, access, self.holder, root / "run", root / "state")
         self.store = KubernetesStore(
             self.client, self.holder, access.deadlines(), root / "run", lambda: self.session.facts
         )
-        self.store.standing.join_s = 0  # nobody restores this store
+        self.store.readiness.join_s = 0  # nobody restores this store
         kind = number % 4 if roll_out else 0
         mode = RuleMode.AUDIT if kind == 2 else RuleMode.ENFORCE
         self._daemon = daemon_of(self, Site(access.endpoints, access.cluster, root), mode, has_state=kind != 3)
@@ -81,15 +83,15 @@ class KubernetesNode(Node):
 
     def stop_telling(self) -> None:
         """Do as if the time had passed for which it tells others of its stances."""
-        self.store._neighbours._told.clear()
+        self.store._neighbours._notify_until.clear()
 
     async def round(self, *, sweeps: bool = False, watches: bool = False) -> None:
         """Do one whole round of the daemon, with the sweep and the look for taints due or not."""
         self.store._taints._next_ns = 0 if watches else 1 << 62
-        self.store._looks._next_ns = 0 if sweeps else 1 << 62
+        self.store._reader._next_ns = 0 if sweeps else 1 << 62
         self.store._neighbours._refreshed_ns = boot_ns()  # a real node has its turn more often
-        await self._daemon.reconciler.once()
-        assert not self._daemon.state.trouble, self._daemon.state.trouble
+        await self._daemon.reconciler.run_once()
+        assert not self._daemon.state.error, self._daemon.state.error
 
 
 def _node_object(holder: Holder) -> Json:

@@ -9,9 +9,9 @@ from functools import partial
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
 from enforcer.policy import parse
-from enforcer.policy.checks.fits import Disks, hold_against
+from enforcer.policy.checks.fits import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import lint
-from enforcer.policy.engine import decide, guards
+from enforcer.policy.engine import decide, decide_guard
 from enforcer.policy.rules import Policy
 from tools.scaling.curve import Curve, measured
 
@@ -62,18 +62,18 @@ def _decision(mask_of: MaskOf, rules: int) -> Callable[[], object]:
 
 def _kernel_table(rules: int) -> Callable[[], object]:
     policy, last = parse.parse(policy_text(rules)), disk(rules - 1)
-    return partial(guards, policy, last)
+    return partial(decide_guard, policy, last)
 
 
 def _check(mask_of: MaskOf, rules: int) -> Callable[[], object]:
     """All that ``enforcer policy check`` does once it has read the files and looked at the disks."""
     policy = parse.parse(policy_text(rules, mask_of))
-    return partial(_checked, policy, Disks(tuple(map(disk, range(min(rules, DISKS))))))
+    return partial(_checked, policy, KnownDisks(tuple(map(disk, range(min(rules, DISKS))))))
 
 
-def _checked(policy: Policy, disks: Disks) -> None:
+def _checked(policy: Policy, disks: KnownDisks) -> None:
     lint(policy)
-    hold_against(policy, disks)
+    check_against_disks(policy, disks)
 
 
 def _parse(rules: int) -> Callable[[], object]:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from enforcer.stores.etcd.connection.client import EtcdClient, Json
-from enforcer.stores.http.http1 import Connection
+from enforcer.stores.http.http1 import HttpConnection
 
 _BYTES = struct.Struct("120xQQ")  # tcpi_bytes_acked and tcpi_bytes_received of struct tcp_info (linux/tcp.h)
 
@@ -48,7 +48,7 @@ class CountingClient(EtcdClient):
         return Traffic(self.requests, sum(_bytes(kept) for idle in self._idle.values() for kept in idle))
 
 
-def _bytes(connection: Connection) -> int:
+def _bytes(connection: HttpConnection) -> int:
     kernel = connection._writer.get_extra_info("socket")
     acked, received = _BYTES.unpack(kernel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES.size))
     return int(acked + received)

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.umount.users.answer import Answer, find_uses, pids_of
+from enforcer.umount.users.answer import UseReport, find_uses, pids_of
 from enforcer.umount.users.namespaces import read_all
-from enforcer.umount.users.subject import Mounts, Subject
+from enforcer.umount.users.subject import NamespaceMounts, UseSubject
 from tools.scaling.curve import Curve, measured
 
 PROCESSES = (10, 100, 1000)
@@ -40,10 +40,10 @@ def make(root: Path, processes: int) -> None:
     (root / "proc/self").symlink_to("1")
 
 
-def look(root: Path) -> Answer:
+def look(root: Path) -> UseReport:
     """Who uses /srv there."""
     pids = pids_of(root / "proc")
-    return find_uses(Subject(frozenset({_DISK})), Mounts(read_all(root / "proc", pids)), pids, root)
+    return find_uses(UseSubject(frozenset({_DISK})), NamespaceMounts(read_all(root / "proc", pids)), pids, root)
 
 
 def curves() -> Iterator[Curve]:

@@ -17,7 +17,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
-from enforcer.audit.history.scan import seconds, written
+from enforcer.audit.history.scan import format_seconds, to_seconds
 from enforcer.util.escape import to_json
 
 DAY = Path(__file__).resolve().parents[2] / "tests/unit/day"  # it never changes, so the figures can be compared
@@ -45,7 +45,9 @@ def _later(record: dict[str, Any], turn: int) -> dict[str, Any]:
         if isinstance(value := record[key], dict):
             found[key] = _later(value, turn)
         elif value:
-            found[key] = value + 97 * turn if isinstance(value, int) else written(seconds(value) + turn * ROUND_S)
+            found[key] = (
+                value + 97 * turn if isinstance(value, int) else format_seconds(to_seconds(value) + turn * ROUND_S)
+            )
     return found
 
 

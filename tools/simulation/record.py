@@ -17,7 +17,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum
 
 SAMPLES = Path(__file__).parents[2] / "tests/simulation/records"
-Ledger = Mapping[DevNum, abi.Ledger]
+Ledger = Mapping[DevNum, abi.LedgerEntry]
 
 
 class Call(NamedTuple):

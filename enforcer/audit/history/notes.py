@@ -1,18 +1,21 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The keys of notes that the views read beside those of a ``Line``."""
+"""The keys of notes that the views read in addition to those of a ``Line``."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from enforcer.audit.read.line import Line
-from enforcer.audit.read.view import corrected
-from enforcer.audit.signed import signed
+from enforcer.audit.read.view import corrected_reason
+from enforcer.audit.signed import with_user
 
 
 @dataclass
 class NotedLine(Line):
-    """It has no slots, so that a class can inherit from ``JudgedLine`` too."""
+    """A ``Line`` with the keys of notes.
+
+    It has no slots, so that a class can inherit from ``JudgedLine`` too.
+    """
 
     user: str = ""
     command: str = ""
@@ -22,14 +25,14 @@ class NotedLine(Line):
     last_record: str = ""
 
 
-_WITHOUT = NotedLine()
+_EMPTY_KEYS = NotedLine()
 
 
-def keys_of(line: Line) -> NotedLine:
-    """Return those keys. They are empty if a program has decoded a plain ``Line``."""
-    return line if hasattr(line, "user") else _WITHOUT  # type: ignore[return-value]  # it has these keys
+def note_keys(line: Line) -> NotedLine:
+    """Return a line's note keys. They are empty if it was decoded as a plain ``Line``."""
+    return line if hasattr(line, "user") else _EMPTY_KEYS  # type: ignore[return-value]  # it has these keys
 
 
 def reason_of(note: Line) -> str:
     """Return the sentence of a note, with its user."""
-    return signed(corrected(note.reason), keys_of(note).user)
+    return with_user(corrected_reason(note.reason), note_keys(note).user)

@@ -9,20 +9,20 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from enforcer.audit.read.reading import Batch, Reading
-from enforcer.audit.read.unread import meets
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.reading import Batch, LogReader
+from enforcer.audit.read.unread import overlaps_period
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.audit.record import stamp
 
-STOPPED = ("refuse", "would-refuse")
+REFUSING_EFFECTS = ("refuse", "would-refuse")
 #: A lease store has "since" in whole seconds, and a record is made a moment after the store has answered.
-BLUR_S = 2.0
+TIME_TOLERANCE_S = 2.0
 LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
 
 
 @dataclass(slots=True)
-class Scope:
-    """What an answer was made from. Times are RFC 3339 in UTC."""
+class ScanScope:
+    """The records that an answer was made from. Times are RFC 3339 in UTC."""
 
     records: int = 0
     first: str = ""
@@ -32,16 +32,21 @@ class Scope:
     lost: int = 0  # records that the daemon could not write
 
 
-def count_missing(reading: Reading, since: datetime | None, scope: Scope) -> None:
+def count_missing(reader: LogReader, since: datetime | None, scope: ScanScope) -> None:
     """Fill in the damaged lines and lost records, whatever the filters: nobody knows what they held."""
-    scope.damaged = sum(x.count for x in reading.spots if x.kind == "damaged" and meets(x.after, x.before, since, None))
-    scope.lost = sum(count for count, gap in reading.lost if meets("", gap.before, since, None))
+    scope.damaged = sum(
+        x.count for x in reader.unreadable if x.kind == "damaged" and overlaps_period(x.after, x.before, since, None)
+    )
+    scope.lost = sum(count for count, gap in reader.lost if overlaps_period("", gap.before, since, None))
 
 
-def choose(
-    batches: Iterable[Batch], wanted: Wanted, scope: Scope, unfiltered: Callable[[list[Any]], None] | None = None
+def filter_batches(
+    batches: Iterable[Batch],
+    wanted: RecordFilter,
+    scope: ScanScope,
+    unfiltered: Callable[[list[Any]], None] | None = None,
 ) -> Iterator[list[Any]]:
-    """The wanted records of each batch. It notes their number, times and nodes in ``scope``."""
+    """Yield the wanted records of each batch, and note their number, times and nodes in ``scope``."""
     nodes = set[str]()
     for batch in batches:
         if lines := [line for _, line in batch]:
@@ -57,8 +62,8 @@ def choose(
     scope.nodes = sorted(nodes)
 
 
-def seconds(time: str) -> float:
-    """Since 1970; 0 for what is no time."""
+def to_seconds(time: str) -> float:
+    """Convert a time to seconds since 1970; 0 if it is invalid."""
     try:
         found = datetime.fromisoformat(time).timestamp()
     except (ValueError, OverflowError):
@@ -66,15 +71,15 @@ def seconds(time: str) -> float:
     return found if 0 < found < LATEST_S else 0.0
 
 
-def each_in_seconds(times: list[str]) -> list[float]:
-    """As ``seconds`` of each, but quicker."""
+def all_to_seconds(times: list[str]) -> list[float]:
+    """Convert many times like ``to_seconds``, but faster."""
     with contextlib.suppress(ValueError, OverflowError):
         found = [*map(datetime.timestamp, map(datetime.fromisoformat, times))]
         if min(found) > 0 and max(found) < LATEST_S:
             return found
-    return [*map(seconds, times)]
+    return [*map(to_seconds, times)]
 
 
-def written(time_s: float) -> str:
-    """RFC 3339 in UTC."""
+def format_seconds(time_s: float) -> str:
+    """Format seconds since 1970 as RFC 3339 in UTC."""
     return stamp(datetime.fromtimestamp(time_s, UTC))

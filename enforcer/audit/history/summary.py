@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What was stopped, how often, and how long verdicts took."""
+"""Summarize logs: what was refused, how often, and how long verdicts took."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from itertools import repeat
 
 from enforcer.audit.history.notes import reason_of
-from enforcer.audit.history.scan import STOPPED
+from enforcer.audit.history.scan import REFUSING_EFFECTS
 from enforcer.audit.read.line import Line
 from enforcer.audit.read.view import ALARMS
 
 GROUPS = ("lun", "rule", "program", "holder")
-_LATEST = 20  # alarms
+_MAX_LATEST_ALARMS = 20  # alarms
 _EXACT_US = 10_000  # longer times are kept in whole milliseconds, so that there are few different ones
 
 
 @dataclass(slots=True)
-class Count:
-    """How often requests with one thing in common were stopped, and the last of them."""
+class RefusalCount:
+    """The number of refused requests with one thing in common, and the last of them."""
 
     name: str
     refused: int = 0
@@ -31,8 +31,8 @@ class Count:
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
-    """How long one stage of the verdicts took; percentiles by the nearest rank."""
+class StageLatency:
+    """The latency of one stage of the verdicts; percentiles by the nearest rank."""
 
     stage: str
     count: int
@@ -41,8 +41,8 @@ class Stage:
 
 
 @dataclass(frozen=True, slots=True)
-class Alarm:
-    """One such note."""
+class AlarmNote:
+    """A note of one of the kinds in ``ALARMS``."""
 
     time: str
     node: str
@@ -51,37 +51,40 @@ class Alarm:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
-    """``stopped``: for each of ``GROUPS``, the most frequent first. ``latest_alarms``: of each kind."""
+class LogSummary:
+    """The summary of some logs.
+
+    ``stopped``: for each of ``GROUPS``, the most frequent first. ``latest_alarms``: of each kind.
+    """
 
     effects: dict[str, int]
-    stopped: dict[str, list[Count]]
-    stages: list[Stage]
+    stopped: dict[str, list[RefusalCount]]
+    stages: list[StageLatency]
     alarms: dict[str, int]
-    latest_alarms: list[Alarm]
+    latest_alarms: list[AlarmNote]
 
 
-class Summing:
-    """Takes the records of any number of logs."""
+class SummaryCollector:
+    """Builds a summary from the records of any number of logs."""
 
     def __init__(self) -> None:
         self._effects, self._alarms = Counter[str](), Counter[str]()
         self._cases = Counter[tuple[str, ...]]()
         self._last: dict[tuple[str, ...], tuple[str, str, str]] = {}
-        self._took = defaultdict[str, Counter[int]](Counter)
-        self._latest = defaultdict[tuple[str, str], deque[Alarm]](lambda: deque(maxlen=_LATEST))
+        self._latencies = defaultdict[str, Counter[int]](Counter)
+        self._latest = defaultdict[tuple[str, str], deque[AlarmNote]](lambda: deque(maxlen=_MAX_LATEST_ALARMS))
 
-    def take(self, lines: list[Line]) -> None:
-        """The next records."""
+    def add(self, lines: list[Line]) -> None:
+        """Add a batch of records."""
         self._effects.update([line.effect for line in lines])
         took = [line.latency_us for line in lines if line.latency_us.get("total")]
         for stage in set[str]().union(*took):
             times = map(dict.get, took, repeat(stage))
-            self._took[stage].update(
+            self._latencies[stage].update(
                 [us if us < _EXACT_US else (us + 500) // 1000 * 1000 for us in times if us is not None]
             )
         for line in lines:
-            if line.effect in STOPPED:
+            if line.effect in REFUSING_EFFECTS:
                 holder = line.holder.node if line.holder else ""
                 key = line.subject.partition("/")[0] if line.device and line.device.resources else line.subject
                 case = (key, line.rule or line.default, line.caller.comm, holder, line.effect)
@@ -90,31 +93,34 @@ class Summing:
                     self._last[case] = (line.time, line.id, line.node)
             elif line.kind in ALARMS:
                 self._alarms[line.kind] += 1
-                self._latest[line.node, line.kind].append(Alarm(line.time, line.node, line.kind, reason_of(line)))
+                self._latest[line.node, line.kind].append(AlarmNote(line.time, line.node, line.kind, reason_of(line)))
 
-    def result(self) -> Summary:
-        """Of all that was taken."""
-        stages = [Stage(name, took.total(), _rank(took, 50), _rank(took, 99)) for name, took in self._took.items()]
-        return Summary(
-            {effect: self._effects[effect] for effect in ("permit", *STOPPED)},
-            {group: self._by(at) for at, group in enumerate(GROUPS)},
+    def result(self) -> LogSummary:
+        """Return the summary of all records so far."""
+        stages = [
+            StageLatency(name, took.total(), _percentile(took, 50), _percentile(took, 99))
+            for name, took in self._latencies.items()
+        ]
+        return LogSummary(
+            {effect: self._effects[effect] for effect in ("permit", *REFUSING_EFFECTS)},
+            {group: self._counts_by(at) for at, group in enumerate(GROUPS)},
             sorted(stages, key=lambda each: (each.stage == "total", each.stage)),
             dict(self._alarms),
             sorted((each for some in self._latest.values() for each in some), key=lambda each: each.time),
         )
 
-    def _by(self, at: int) -> list[Count]:
-        found: dict[str, Count] = {}
+    def _counts_by(self, at: int) -> list[RefusalCount]:
+        found: dict[str, RefusalCount] = {}
         for case, times in self._cases.items():
             if name := case[at]:
-                count = found.setdefault(name, Count(name))
+                count = found.setdefault(name, RefusalCount(name))
                 count.refused += times if case[-1] == "refuse" else 0
                 count.would_refuse += times if case[-1] == "would-refuse" else 0
                 count.last, count.event, count.node = max((count.last, count.event, count.node), self._last[case])
         return sorted(found.values(), key=lambda each: (-each.refused - each.would_refuse, each.name))
 
 
-def _rank(took: Counter[int], percent: int) -> int:
+def _percentile(took: Counter[int], percent: int) -> int:
     left = math.ceil(took.total() * percent / 100)
     for us in sorted(took):
         if (left := left - took[us]) <= 0:

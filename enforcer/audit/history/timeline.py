@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Who held each LUN when: a lane for each node, what happened on the way, and whether two nodes ever overlapped."""
+"""Build a timeline of each LUN's holders: a lane for each node, the events, and any overlaps."""
 
 from __future__ import annotations
 
@@ -10,18 +10,30 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
 
-from enforcer.audit.history.holds import Boots, Hold, Key, LeaseEnd, boots_by_node, excludes, holds, overlaps
-from enforcer.audit.history.outages import STOPPED, NoGate, Outages, StillNoGate
-from enforcer.audit.history.scan import seconds, written
-from enforcer.audit.history.sightings import ANY_MODE, Sightings
+from enforcer.audit.history.holds import (
+    Boots,
+    Key,
+    LeaseEnd,
+    LeasePeriod,
+    boots_by_node,
+    excludes,
+    lease_periods,
+    overlaps,
+)
+from enforcer.audit.history.outages import STOPPED, GateOutage, OngoingGateOutage, OutageTracker
+from enforcer.audit.history.scan import format_seconds, to_seconds
+from enforcer.audit.history.sightings import ANY_MODE, LeaseSightings
 
 STEPS = 200  # a lane has no finer parts
-LISTED = 100  # leases, and events of each kind, for one LUN: the latest
+MAX_LISTED = 100  # leases, and events of each kind, for one LUN: the latest
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
-    """It was held up to ``certain``. ``until`` is when it had ended at the latest; empty if it may still be held."""
+class TimelineLease:
+    """A lease in a timeline, which was held at least up to ``certain``.
+
+    ``until`` is when it had ended at the latest; empty if it may still be held.
+    """
 
     resource: str
     node: str
@@ -34,8 +46,8 @@ class Lease:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
-    """``kind``: overlap, fenced, takeover, gap or no-gate."""
+class TimelineEvent:
+    """An event in a timeline. ``kind`` is overlap, fenced, takeover, gap or no-gate."""
 
     time: str
     kind: str
@@ -44,14 +56,17 @@ class Event:
 
 
 @dataclass(slots=True)
-class Lun:
-    """A lane has one character for each of ``STEPS``, see ``MARKS``. ``parts``: the lanes by resource."""
+class LunTimeline:
+    """The timeline of one LUN.
+
+    A lane has one character for each of ``STEPS``, see ``MARKS``. ``parts`` has the lanes by resource.
+    """
 
     lun: str
     lanes: dict[str, str]
-    leases: list[Lease]
+    leases: list[TimelineLease]
     lease_count: int
-    events: list[Event]
+    events: list[TimelineEvent]
     refusals: int
     overlaps: int
     parts: dict[str, dict[str, str]] = field(default_factory=dict)
@@ -59,7 +74,7 @@ class Lun:
 
 
 @dataclass(frozen=True, slots=True)
-class Clock:
+class ClockSkew:
     """The clock of ``node`` is ahead of that of ``of`` by at least so much."""
 
     node: str
@@ -69,13 +84,13 @@ class Clock:
 
 @dataclass(slots=True)
 class Timeline:
-    """Times are RFC 3339 in UTC, by the clock of the node that wrote them."""
+    """The timeline of all LUNs. Times are RFC 3339 in UTC, by the clock of the node that wrote them."""
 
     since: str
     until: str
-    luns: list[Lun] = field(default_factory=list)
-    gaps: list[Event] = field(default_factory=list)
-    clocks: list[Clock] = field(default_factory=list)
+    luns: list[LunTimeline] = field(default_factory=list)
+    gaps: list[TimelineEvent] = field(default_factory=list)
+    clocks: list[ClockSkew] = field(default_factory=list)
     without_log: list[str] = field(default_factory=list)  # holders of whom only other nodes' logs tell
     mount_points: dict[str, str] = field(default_factory=dict)  # by resource
 
@@ -93,83 +108,100 @@ MARKS = {
     "F": "fenced",
     "!": "two nodes",
 }
-_OF_EVENT = {"takeover": "T", "fenced": "F", "overlap": "!"}
-_Happened = tuple[float, str, str, str, str]  # an Event with its time in seconds, and the resource
-_Refused = tuple[str, Iterable[float], str, str]  # node, times, resource, mark
+_EVENT_MARKS = {"takeover": "T", "fenced": "F", "overlap": "!"}
+_RawEvent = tuple[float, str, str, str, str]  # an Event with its time in seconds, and the resource
+_Refusals = tuple[str, Iterable[float], str, str]  # node, times, resource, mark
 
 
-def timeline(
-    seen: Sightings,
+def build_timeline(
+    sightings: LeaseSightings,
     since_s: float,
     until_s: float,
     wanted: Callable[[str], bool],
     *,
     leases: bool = True,
-    outages: Outages | None = None,
+    outages: OutageTracker | None = None,
 ) -> Timeline:
-    """Between two moments (seconds since 1970, 0 for as far as the logs go), for the LUNs that are ``wanted``.
+    """Build the timeline of the ``wanted`` LUNs between two times.
 
-    Without ``leases``, those are listed only for the first LUN.
+    Times are seconds since 1970, or 0 for as far as the logs go. Without ``leases``, leases are listed only for the
+    first LUN.
     """
-    since_s, until_s = _span(seen, since_s, until_s)
-    stopped = [(x.node, seconds(x.time), until_s, STOPPED) for x in seen.latest.values() if x.kind == "stop"]
-    lasting = outages.lasting(until_s) if outages else stopped
+    since_s, until_s = _time_range(sightings, since_s, until_s)
+    stopped = [(x.node, to_seconds(x.time), until_s, STOPPED) for x in sightings.latest.values() if x.kind == "stop"]
+    lasting = outages.ongoing(until_s) if outages else stopped
     gaps = sorted(
-        (gap for gap in (*seen.gaps, *lasting) if gap[1] <= until_s and gap[2] >= since_s), key=lambda g: g[1]
+        (gap for gap in (*sightings.gaps, *lasting) if gap[1] <= until_s and gap[2] >= since_s), key=lambda g: g[1]
     )
-    found = Timeline(written(since_s), written(until_s))
-    found.gaps = [*map(_gap, gaps[-LISTED:])]
-    ahead, keys = dict[tuple[str, str], float](), _keys(seen)
-    refused, double = _refused(seen), _double_uses(seen, since_s)
-    boots = boots_by_node(seen)
+    found = Timeline(format_seconds(since_s), format_seconds(until_s))
+    found.gaps = [*map(_gap, gaps[-MAX_LISTED:])]
+    ahead, keys = dict[tuple[str, str], float](), _keys_by_lun(sightings)
+    refused, double = _refusals_by_lun(sightings), _double_uses(sightings, since_s)
+    boots = boots_by_node(sightings)
     for lun in filter(wanted, sorted({*keys, *refused, *double})):
-        held, lanes = holds(seen, keys[lun], boots, ahead), _Lanes(since_s, until_s)
-        happened = (*double[lun], *_events(seen, held, since_s), *_fenced_users(seen, double[lun], boots))
+        held, lanes = lease_periods(sightings, keys[lun], boots, ahead), _Lanes(since_s, until_s)
+        happened = (*double[lun], *_events(sightings, held, since_s), *_fenced_users(sightings, double[lun], boots))
         events = [each for each in happened if since_s <= each[0] <= until_s]
         held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
         stopped_by_mark = lanes.draw(held, refused[lun], events, gaps)
         if held or events or stopped_by_mark.total():
-            latest = sorted(x for kind in _OF_EVENT for x in nlargest(LISTED, (e for e in events if e[1] == kind)))
-            told = [Event(written(x[0]), *x[1:4]) for x in latest]
-            told = [x for at, x in enumerate(told) if x.kind != "fenced" or x not in told[:at]]  # once for all parts
+            latest = sorted(
+                x for kind in _EVENT_MARKS for x in nlargest(MAX_LISTED, (e for e in events if e[1] == kind))
+            )
+            listed_events = [TimelineEvent(format_seconds(x[0]), *x[1:4]) for x in latest]
+            # Once for all parts.
+            listed_events = [
+                x for at, x in enumerate(listed_events) if x.kind != "fenced" or x not in listed_events[:at]
+            ]
             count = sum(each[1] == "overlap" for each in events)
-            listed = [*map(_lease, held[-LISTED:])] if leases or not found.luns else []
+            listed = [*map(_lease, held[-MAX_LISTED:])] if leases or not found.luns else []
             parts = lanes.by_resource(held, refused[lun], events, gaps)
             refusals = stopped_by_mark["x"]
             would_refuse = stopped_by_mark["w"]
-            found.luns.append(Lun(lun, lanes.text(), listed, len(held), told, refusals, count, parts, would_refuse))
+            found.luns.append(
+                LunTimeline(lun, lanes.text(), listed, len(held), listed_events, refusals, count, parts, would_refuse)
+            )
     found.luns.sort(key=lambda each: not each.overlaps)
     shown = {each.lun for each in found.luns}
-    found.mount_points = {name: place for name, place in sorted(seen.mount_points.items()) if _lun(name) in shown}
-    found.clocks = [Clock(*pair, round(by_s, 1)) for pair, by_s in sorted(ahead.items())]
-    found.without_log = sorted({node for each in found.luns for node in each.lanes} - seen.latest.keys())
+    found.mount_points = {name: place for name, place in sorted(sightings.mount_points.items()) if _lun(name) in shown}
+    found.clocks = [ClockSkew(*pair, round(by_s, 1)) for pair, by_s in sorted(ahead.items())]
+    found.without_log = sorted({node for each in found.luns for node in each.lanes} - sightings.latest.keys())
     return found
 
 
-def overlap_counts(seen: Sightings, since_s: float, until_s: float, wanted: Callable[[str], bool]) -> dict[str, int]:
-    """The LUNs of ``timeline`` that have overlaps, and how many. It draws no lanes, which takes most of the time."""
-    since_s, until_s = _span(seen, since_s, until_s)
-    keys, double, boots = _keys(seen), _double_uses(seen, since_s), boots_by_node(seen)
+def overlap_counts(
+    sightings: LeaseSightings, since_s: float, until_s: float, wanted: Callable[[str], bool]
+) -> dict[str, int]:
+    """Count the overlaps of each LUN that has any.
+
+    It draws no lanes, which takes most of the time of ``build_timeline``.
+    """
+    since_s, until_s = _time_range(sightings, since_s, until_s)
+    keys, double, boots = _keys_by_lun(sightings), _double_uses(sightings, since_s), boots_by_node(sightings)
     found = {}
     for lun in filter(wanted, sorted({*keys, *double})):
-        held = holds(seen, keys[lun], boots, {}) if len({key[1] for key in keys[lun]}) > 1 else []
+        held = lease_periods(sightings, keys[lun], boots, {}) if len({key[1] for key in keys[lun]}) > 1 else []
         events = (*double[lun], *_overlaps(held, since_s))
         if count := sum(since_s <= each[0] <= until_s for each in events):
             found[lun] = count
     return found
 
 
-def _span(seen: Sightings, since_s: float, until_s: float) -> tuple[float, float]:
+def _time_range(sightings: LeaseSightings, since_s: float, until_s: float) -> tuple[float, float]:
     since_s = (
-        since_s or min([seen.first_s, *seen.boots.values(), until_s or math.inf]) if seen.boots or since_s else until_s
+        since_s or min([sightings.first_s, *sightings.boots.values(), until_s or math.inf])
+        if sightings.boots or since_s
+        else until_s
     )
-    until_s = until_s or max([since_s, seen.last_s, *(seconds(line.time) for line in seen.latest.values())])
+    until_s = until_s or max(
+        [since_s, sightings.last_s, *(to_seconds(line.time) for line in sightings.latest.values())]
+    )
     return since_s, until_s
 
 
-def _keys(seen: Sightings) -> defaultdict[str, list[Key]]:
+def _keys_by_lun(sightings: LeaseSightings) -> defaultdict[str, list[Key]]:
     found = defaultdict[str, list[Key]](list)
-    for key in seen.spans:
+    for key in sightings.spans:
         found[_lun(key[0])].append(key)
     return found
 
@@ -178,30 +210,35 @@ def _lun(resource: str) -> str:
     return resource.partition("/")[0]
 
 
-def _refused(seen: Sightings) -> defaultdict[str, list[_Refused]]:
-    found = defaultdict[str, list[_Refused]](list)
-    for mark, stopped in (("w", seen.would_refuse), ("x", seen.refusals)):
+def _refusals_by_lun(sightings: LeaseSightings) -> defaultdict[str, list[_Refusals]]:
+    found = defaultdict[str, list[_Refusals]](list)
+    for mark, stopped in (("w", sightings.would_refuse), ("x", sightings.refusals)):
         for (resource, node), times in stopped.items():
             found[_lun(resource)].append((node, times, resource, mark))
     return found
 
 
-def _double_uses(seen: Sightings, since_s: float) -> defaultdict[str, list[_Happened]]:
-    """By LUN: uses without a lease, while another node had it. One that lasts at ``since_s`` is told then."""
-    found = defaultdict[str, list[_Happened]](list)
-    calm = {(note.node, note.resource): note.at_s for note in sorted(seen.calm) if note.at_s < since_s}
-    for note in seen.conflicts:
-        over = any(calm.get((note.node, each), 0) >= note.at_s for each in (note.resource, ""))
+def _double_uses(sightings: LeaseSightings, since_s: float) -> defaultdict[str, list[_RawEvent]]:
+    """List by LUN the uses without a lease while another node had it.
+
+    One that lasts at ``since_s`` is reported at that time.
+    """
+    found = defaultdict[str, list[_RawEvent]](list)
+    conflict_ends = {
+        (note.node, note.resource): note.at_s for note in sorted(sightings.conflict_ends) if note.at_s < since_s
+    }
+    for note in sightings.conflicts:
+        over = any(conflict_ends.get((note.node, each), 0) >= note.at_s for each in (note.resource, ""))
         found[_lun(note.resource)].append(
             (note.at_s if over else max(note.at_s, since_s), "overlap", note.node, note.text, note.resource)
         )
-    for (resource, node, holder), times in seen.let_through.items():
+    for (resource, node, holder), times in sightings.let_through.items():
         text = f"let through in mode audit while {holder} held {resource}"
         found[_lun(resource)] += [(at_s, "overlap", node, text, resource) for at_s in times]
     return found
 
 
-def _overlaps(held: list[Hold], since_s: float) -> Iterator[_Happened]:
+def _overlaps(held: list[LeasePeriod], since_s: float) -> Iterator[_RawEvent]:
     for one, other in overlaps(held):
         at_s = max(other.begin_s, min(since_s, one.sure_s, other.sure_s))  # it may have begun before what is shown
         yield (
@@ -213,12 +250,12 @@ def _overlaps(held: list[Hold], since_s: float) -> Iterator[_Happened]:
         )
 
 
-def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happened]:
+def _events(sightings: LeaseSightings, held: list[LeasePeriod], since_s: float) -> Iterator[_RawEvent]:
     yield from _overlaps(held, since_s)
     fenced = {(hold.boot_id, hold.resource): hold.node for hold in held if hold.ended == LeaseEnd.FENCED}
     for (boot_id, resource), node in fenced.items():
-        yield seen.fenced[boot_id].at_s, "fenced", node, seen.fenced[boot_id].text, resource
-    left: dict[tuple[str, str], Hold] = {}
+        yield sightings.fenced[boot_id].at_s, "fenced", node, sightings.fenced[boot_id].text, resource
+    left: dict[tuple[str, str], LeasePeriod] = {}
     for hold in held:
         for key in [key for key, each in left.items() if excludes(each, hold)] if left else ():
             before = left.pop(key)
@@ -230,29 +267,29 @@ def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happ
             left.pop((hold.resource, hold.node), None)
 
 
-def _fenced_users(seen: Sightings, double: list[_Happened], boots: Boots) -> Iterator[_Happened]:
+def _fenced_users(sightings: LeaseSightings, double: list[_RawEvent], boots: Boots) -> Iterator[_RawEvent]:
     """Yield the fencings of nodes that took part in a double use. Such a node may have had no lease."""
-    for at_s, _, node, _, resource in double if seen.fenced else ():
+    for at_s, _, node, _, resource in double if sightings.fenced else ():
         at = bisect_right(boots[node], at_s, key=lambda boot: boot[0])
-        if at and (note := seen.fenced.get(boots[node][at - 1][1])):
+        if at and (note := sightings.fenced.get(boots[node][at - 1][1])):
             yield note.at_s, "fenced", node, note.text, resource
 
 
-def _gap(gap: tuple[str, float, float, str]) -> Event:
+def _gap(gap: tuple[str, float, float, str]) -> TimelineEvent:
     node, from_s, to_s, why = gap
-    said = why if isinstance(gap, StillNoGate) else f"{why}: {to_s - from_s:.0f} s"
-    return Event(written(from_s), "no-gate" if isinstance(gap, NoGate) else "gap", node, said)
+    message = why if isinstance(gap, OngoingGateOutage) else f"{why}: {to_s - from_s:.0f} s"
+    return TimelineEvent(format_seconds(from_s), "no-gate" if isinstance(gap, GateOutage) else "gap", node, message)
 
 
-def _lease(hold: Hold) -> Lease:
-    times = (written(at_s) if at_s < math.inf else "" for at_s in (hold.begin_s, hold.sure_s, hold.end_s))
+def _lease(hold: LeasePeriod) -> TimelineLease:
+    times = (format_seconds(at_s) if at_s < math.inf else "" for at_s in (hold.begin_s, hold.sure_s, hold.end_s))
     since, certain, until = times
     mode = "" if hold.mode == ANY_MODE else hold.mode or "EX"
-    return Lease(hold.resource, hold.node, mode, hold.token, since, certain, until, hold.ended)
+    return TimelineLease(hold.resource, hold.node, mode, hold.token, since, certain, until, hold.ended)
 
 
 class _Lanes:
-    """Those of one LUN."""
+    """The lanes of one LUN."""
 
     def __init__(self, since_s: float, until_s: float) -> None:
         self._since_s, self._until_s = since_s, until_s
@@ -261,12 +298,12 @@ class _Lanes:
 
     def draw(
         self,
-        held: list[Hold],
-        refused: list[_Refused],
-        events: list[_Happened],
+        held: list[LeasePeriod],
+        refused: list[_Refusals],
+        events: list[_RawEvent],
         gaps: list[tuple[str, float, float, str]],
     ) -> Counter[str]:
-        """In the order of ``MARKS``. Returns how many of the refusals are in this time, by their marks."""
+        """Draw the lanes in the order of ``MARKS``. Return the refusals in this time, counted by mark."""
         for hold in held:
             if hold.end_s > hold.sure_s:
                 self._fill(hold.node, hold.sure_s, hold.end_s, b"-")
@@ -283,26 +320,26 @@ class _Lanes:
         nodes = {*self._lanes, *(node for node, _, times in within if times), *(each[2] for each in events)}
         for gap in gaps:
             if gap[0] in nodes:
-                self._fill(*gap[:3], b"#" if isinstance(gap, NoGate) else b"?")
+                self._fill(*gap[:3], b"#" if isinstance(gap, GateOutage) else b"?")
         counts = Counter[str]()
         for node, mark, times in within:
             counts[mark] += len(times)
             for at in {int((at_s - self._since_s) * self._each_s) for at_s in times}:
                 self._lanes[node][at] = ord(mark)
-        for kind, mark in _OF_EVENT.items():
+        for kind, mark in _EVENT_MARKS.items():
             for at_s, _, node, _, _ in (each for each in events if each[1] == kind):
                 self._fill(node, at_s, at_s, mark.encode())
         return counts
 
     def by_resource(
         self,
-        held: list[Hold],
-        refused: list[_Refused],
-        events: list[_Happened],
+        held: list[LeasePeriod],
+        refused: list[_Refusals],
+        events: list[_RawEvent],
         gaps: list[tuple[str, float, float, str]],
     ) -> dict[str, dict[str, str]]:
-        """The lanes of each partition or volume, after ``draw`` has drawn those of the whole LUN."""
-        parts = defaultdict[str, tuple[list[Hold], list[_Refused], list[_Happened]]](lambda: ([], [], []))
+        """Return the lanes of each partition or volume, after ``draw`` has drawn those of the LUN."""
+        parts = defaultdict[str, tuple[list[LeasePeriod], list[_Refusals], list[_RawEvent]]](lambda: ([], [], []))
         for hold in held:
             parts[hold.resource][0].append(hold)
         for refusal in refused:

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What each line says of the log before it: "none of the records in the N bytes before me is later than T".
+"""The time bound in each line: "none of the records in the N bytes before me is later than T".
 
-Who wants the last ten minutes of a long log has to know where to begin. The time of a record does not say that: a
-clock may have been set back, and then later records stand before earlier ones. The promise does, at any place.
+A reader of the last ten minutes of a long log has to know where to start. A record's time does not show that: if a
+clock was set back, later records precede earlier ones. The bound does, at any offset.
 
-The number of bytes shows whether a promise is about the log that lies here. It counts what this log wrote, rotated
-files included. So it does not fit the place of the line if somebody else has written into the file, cut it, joined it
-with another one or converted it. It begins anew at 0 where the writer does not know what stands before.
+The number of bytes shows whether a bound applies to this copy of the log. It counts what this log wrote, rotated files
+included. So it does not match the line's offset if somebody else has written into the file, truncated it, joined it
+with another one or converted it. It restarts at 0 where the writer does not know what precedes.
 """
 
 from __future__ import annotations
@@ -21,36 +21,39 @@ _STAMP: Final = re.compile(r"[0-9]{4}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-5][0-9]
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
-    """None of the records in the ``size`` bytes before is later than ``latest``; that is empty if there is none."""
+class TimeBound:
+    """Upper bound on the times of the preceding records.
+
+    No record in the preceding ``size`` bytes is later than ``latest``, which is empty if there is no record.
+    """
 
     size: int = 0
     latest: str = ""  # as record.stamp writes it: what is later sorts later
 
     @classmethod
-    def of(cls, record: Mapping[str, object]) -> Before | None:
-        """What a line says; None if it says nothing, as those of older versions."""
-        told = record.get(KEY)
-        if not isinstance(told, dict):
+    def from_record(cls, record: Mapping[str, object]) -> TimeBound | None:
+        """Return the bound of a record, or None if it has none, as in older versions."""
+        value = record.get(KEY)
+        if not isinstance(value, dict):
             return None
-        size, latest = told.get("bytes"), told.get("latest")
+        size, latest = value.get("bytes"), value.get("latest")
         if type(size) is not int or size < 0 or not isinstance(latest, str):
             return None
         return cls(size, latest) if not latest or _STAMP.fullmatch(latest) else None
 
-    def told(self) -> dict[str, object]:
-        """As it stands in a line."""
+    def as_json(self) -> dict[str, object]:
+        """Return the bound as it is written in a line."""
         return {"bytes": self.size, "latest": self.latest}
 
-    def and_bytes(self, count: int) -> Before:
-        """With ``count`` bytes more in which no record is, or fewer if a file was emptied."""
-        return Before(self.size + count, self.latest) if self.size + count >= 0 else Before()
+    def plus_bytes(self, count: int) -> TimeBound:
+        """Add ``count`` bytes that hold no record. It is negative if a file was emptied."""
+        return TimeBound(self.size + count, self.latest) if self.size + count >= 0 else TimeBound()
 
-    def and_record(self, time: object, size: int) -> Before:
-        """With one record more, in a line of ``size`` bytes. A time that cannot be compared ends what is known."""
+    def plus_record(self, time: object, size: int) -> TimeBound:
+        """Add a record in a line of ``size`` bytes. A time that cannot be compared resets the bound."""
         if not isinstance(time, str) or not _STAMP.fullmatch(time):
-            return Before()
-        return Before(self.size + size, max(self.latest, time))
+            return TimeBound()
+        return TimeBound(self.size + size, max(self.latest, time))
 
 
-UNKNOWN: Final = Before()
+UNKNOWN: Final = TimeBound()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The latest records of a log, and then the new ones as they come."""
+"""Follow a log: the latest records, and then new ones as they arrive."""
 
 from __future__ import annotations
 
@@ -8,33 +8,39 @@ from itertools import chain, islice, takewhile
 from pathlib import Path
 
 from enforcer.audit.log_file import has_files, is_pipe
-from enforcer.audit.read.parts import Part, record_in
+from enforcer.audit.read.parts import LogPart, matching_record
 from enforcer.audit.read.reader import new_lines
-from enforcer.audit.read.reading import Reading
-from enforcer.audit.read.view import Record
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.linux.presence import exists
 
 
-def follow(reading: Reading, log: Path, wanted: Wanted, past: int | None) -> Iterator[Record | None]:
-    """Yield the last ``past`` records, or all since ``wanted.since``, and go on for ever; None while nothing is new.
+def follow(reader: LogReader, log: Path, wanted: RecordFilter, past: int | None) -> Iterator[AuditRecord | None]:
+    """Yield past records, then new ones for ever, and None while nothing is new.
+
+    The past records are the last ``past`` ones, or all since ``wanted.since``.
 
     A pipe is new as a whole, and it ends. Raises EnforcerError.
     """
     if exists(log) and is_pipe(log):
-        for number, text in enumerate(Part(log).lines()):
-            yield from (record_in(x, wanted) for x, _ in reading.sift(text, log, 0, number) if wanted.may_hold(x))
+        for number, text in enumerate(LogPart(log).lines()):
+            yield from (
+                matching_record(x, wanted) for x, _ in reader.new_records(text, log, 0, number) if wanted.may_match(x)
+            )
             yield None
         return
     new = new_lines(log)
     early = list(takewhile(bool, new))  # it marks the end first, so that no record falls between past and future
     if has_files(log):
         if past is None:
-            yield from reading.oldest_first(log, wanted)
+            yield from reader.oldest_first(log, wanted)
         else:
-            yield from reversed(list(islice(reading.newest_first(log, wanted, past), past)))
+            yield from reversed(list(islice(reader.newest_first(log, wanted, past), past)))
     for found in chain(early, new):
         if found is None:
             yield None
         else:
-            yield from filter(None, (record_in(text, wanted) for text, _ in reading.sift(found[1], log, found[0])))
+            yield from filter(
+                None, (matching_record(text, wanted) for text, _ in reader.new_records(found[1], log, found[0]))
+            )

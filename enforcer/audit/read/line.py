@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A record as those read it who go through a whole log: only what they need, decoded in one step.
+"""A reduced record for scans of whole logs: only the needed keys, decoded in one step.
 
 It is ten times quicker to make than a ``Record``, and its fields have the same names. **Its strings are not escaped.**
 ``decoding`` makes it.
@@ -15,7 +15,7 @@ from enforcer.audit.read.view import parse_time
 
 @dataclass(frozen=True, slots=True)
 class LineCaller:
-    """Who asked."""
+    """The caller of a request."""
 
     pid: int = 0
     tid: int = 0
@@ -28,7 +28,7 @@ class LineCaller:
 
 @dataclass(slots=True)
 class LineHolder:
-    """Who stood in the way."""
+    """The holder of the blocking lease."""
 
     node: str = ""
     boot_id: str = ""
@@ -41,7 +41,7 @@ class LineHolder:
 
 @dataclass(slots=True)
 class LineDevice:
-    """The device that was wanted."""
+    """The requested device."""
 
     dev: str = ""
     name: str = ""
@@ -51,7 +51,7 @@ class LineDevice:
 
 @dataclass(slots=True)
 class Line:
-    """The keys are those of enforcer.audit(5)."""
+    """A reduced audit record, with the keys of enforcer.audit(5)."""
 
     schema: int = 0
     seq: int = 0
@@ -95,7 +95,7 @@ class Line:
 
     @property
     def subject(self) -> str:
-        """What it is about, by a name that is the same on all nodes if there is one."""
+        """The record's subject, by a name that is the same on all nodes if there is one."""
         device = self.device
         if device and device.resources:
             return self.holder.resource if self.holder else device.resources[0]

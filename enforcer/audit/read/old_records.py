@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads facts out of the sentences of versions before 0.4.0, whose records and answers had no keys for them.
+"""Parse facts from the messages of versions before 0.4.0, which had no keys for them.
 
 The words here are those of the released versions. They stay as they are when today's sentences change.
 """
@@ -14,13 +14,16 @@ _BOOTS = re.compile(r"\bboot (\S+(?: and \S+)*) (?:of|is) ")
 
 
 def adopted_lease(reason: str) -> tuple[str, int] | None:
-    """Return the resource and the token of a note of the kind ``adopt``, if it tells of a lease that is held."""
+    """Return the resource and the token of an ``adopt`` note, if it reports a held lease."""
     found = _ADOPTED.fullmatch(reason)
     return (found[1], int(found[2])) if found else None
 
 
 def conflict(sentence: str) -> tuple[str, str]:
-    """Split the note or warning of a conflict into its resource and the rest. Both are empty for any other sentence."""
+    """Split a conflict's note or warning into its resource and the rest.
+
+    Both are empty for any other sentence.
+    """
     found = _CONFLICT.match(sentence)
     return (found[1], sentence[found.end() :]) if found else ("", "")
 
@@ -37,20 +40,20 @@ def reworded(reason: str) -> str:
 
 
 def is_for_a_reader(reason: str) -> bool:
-    """Tell whether a permit was given under a lease in the mode PR."""
+    """Return True if a permit was given under a lease in the mode PR."""
     return ", for a reader" in reason
 
 
 def is_forbidden(reason: str, rule: str) -> bool:
-    """Tell whether a refusal by the policy is the rule's own verdict."""
+    """Return True if a refusal by the policy is the rule's own verdict."""
     return reason.startswith(f"rule {rule} refuses it")
 
 
 def is_unresolved(reason: str) -> bool:
-    """Tell whether a refusal by the policy was of a device that could not be resolved."""
+    """Return True if the policy refused a device that could not be resolved."""
     return "resolved" in reason
 
 
-def may_not_ask(reason: str) -> bool:
-    """Tell whether a security module kept the caller from asking the daemon."""
+def was_blocked_from_asking(reason: str) -> bool:
+    """Return True if a security module kept the caller from asking the daemon."""
     return reason.startswith("SELinux (or another security module) did not let the caller ask")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The records in one part of a log: from a place in a file to its end, in either direction.
+"""Read the records of one log file, from an offset to its end, in either direction.
 
 A log may be damaged anywhere, so a line that is no record is passed over. But a file in which nothing is a record is
 another file, and silence about it would read as "nothing was refused".
@@ -16,99 +16,104 @@ from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, ClassVar
 
-from enforcer.audit.log_file import MOST_LINE, Damaged, cannot_read, is_plain, lines, next_line, opened
+from enforcer.audit.log_file import MAX_LINE_BYTES, DamagedLogFile, is_plain, lines, next_line, open_raw, read_error
 from enforcer.audit.read.backwards import lines_backwards
 from enforcer.audit.read.plain_lines import plain_record
-from enforcer.audit.read.view import Record
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.model.places import AUDIT_LOG
 from enforcer.util.errors import EnforcerError
 
 _BLOCK = 100_000  # bytes
 _FEW_LINES = 200  # are parsed in less time than it takes to load msgspec
-_BEGINS = b'{"schema":'  # so does every line that the writer makes, torn ones too
+_RECORD_PREFIX = b'{"schema":'  # so does every line that the writer makes, torn ones too
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
-    """One file of a log from a place on. ``lines_parsed`` counts for all of them: what a command costs shows there."""
+class LogPart:
+    """One file of a log, from an offset on.
+
+    ``lines_parsed`` counts for all instances, and shows what a command costs.
+    """
 
     path: Path
-    place: int = 0
-    named: bool = True  # as a log, by the user; what merely lies beside it under such a name may be anything
+    offset: int = 0
+    is_main_file: bool = True  # as a log, by the user; what merely lies beside it under such a name may be anything
     lines_parsed: ClassVar[int] = 0
 
-    def records(self, wanted: Wanted) -> Iterator[Record]:
-        """Those that are wanted, oldest first. Raises EnforcerError."""
-        return (record for text in self.lines() if (record := record_in(text, wanted)) is not None)
+    def records(self, wanted: RecordFilter) -> Iterator[AuditRecord]:
+        """Yield the wanted records, oldest first. Raises EnforcerError."""
+        return (record for text in self.lines() if (record := matching_record(text, wanted)) is not None)
 
     def lines(self) -> Iterator[bytes]:
-        """Those that may be records, oldest first. Raises EnforcerError."""
-        return _whole(own_lines(self.path) if self.named and not self.place else lines(self.path, self.place))
+        """Yield the lines that may be records, oldest first. Raises EnforcerError."""
+        return _skip_overlong(
+            checked_lines(self.path) if self.is_main_file and not self.offset else lines(self.path, self.offset)
+        )
 
     def blocks(self) -> Iterator[bytes]:
-        """The same lines, about a hundred in one piece. Raises EnforcerError."""
+        """Yield the lines in blocks of about a hundred. Raises EnforcerError."""
         if not is_plain(self.path):
-            yield from _joined(own_lines(self.path) if self.named else lines(self.path))
+            yield from _join_into_blocks(checked_lines(self.path) if self.is_main_file else lines(self.path))
             return
         self.check()
-        with opened(self.path) as file:
+        with open_raw(self.path) as file:
             try:
-                file.seek(self.place)
+                file.seek(self.offset)
                 yield from iter(lambda: next_line(file, file.read(_BLOCK)), b"")
             except OSError as error:
-                raise cannot_read(self.path, error) from error
+                raise read_error(self.path, error) from error
 
     def check(self) -> None:
         """Raise EnforcerError if a plain file was named as a log, and is none."""
-        if self.named:
-            must_be_a_log(self.path)
+        if self.is_main_file:
+            check_is_log(self.path)
 
-    def last(self, count: int, wanted: Wanted) -> list[Record]:
-        """The last ``count`` of them, in the same order."""
+    def last(self, count: int, wanted: RecordFilter) -> list[AuditRecord]:
+        """Return the last ``count`` wanted records, oldest first."""
         if not is_plain(self.path):
             return list(deque(self.records(wanted), count))
-        with opened(self.path) as file:
+        with open_raw(self.path) as file:
             found = [record for _, record in self.backwards(file, count, wanted)][::-1]
-        if self.named and not found:
-            must_be_a_log(self.path)
+        if self.is_main_file and not found:
+            check_is_log(self.path)
         return found
 
-    def backwards(self, file: BinaryIO, count: int, wanted: Wanted) -> Iterator[tuple[int, Record]]:
-        """The last ``count`` of them, the last one first, with the places where their lines begin."""
+    def backwards(self, file: BinaryIO, count: int, wanted: RecordFilter) -> Iterator[tuple[int, AuditRecord]]:
+        """Yield the last ``count`` wanted records, last first, with the offsets of their lines."""
         end = file.seek(0, os.SEEK_END)
         found = (
-            (place, record)
-            for place, text in lines_backwards(file, self.place, end, wanted.may_hold)
-            if (record := record_in(text, wanted)) is not None
+            (offset, record)
+            for offset, text in lines_backwards(file, self.offset, end, wanted.may_match)
+            if (record := matching_record(text, wanted)) is not None
         )
         return islice(found, count)
 
 
-def record_in(text: bytes, wanted: Wanted) -> Record | None:
-    """The record in a line, if it is one and wanted."""
-    if not wanted.may_hold(text):
+def matching_record(text: bytes, wanted: RecordFilter) -> AuditRecord | None:
+    """Return the record in a line, if it is one and is wanted."""
+    if not wanted.may_match(text):
         return None
-    record = parsed(text)
-    return record if record is not None and wanted.keeps(record) else None
+    record = parse_record(text)
+    return record if record is not None and wanted.matches(record) else None
 
 
-def parsed(text: bytes) -> Record | None:
-    """The record in a line; None if it is damaged or something else."""
-    Part.lines_parsed += 1
-    record = (Part.lines_parsed > _FEW_LINES and plain_record(text)) or Record.parse(text)
-    return record if record is not None and record.logged else None
+def parse_record(text: bytes) -> AuditRecord | None:
+    """Return the record in a line; None if it is damaged or something else."""
+    LogPart.lines_parsed += 1
+    record = (LogPart.lines_parsed > _FEW_LINES and plain_record(text)) or AuditRecord.parse(text)
+    return record if record is not None and record.is_log_entry else None
 
 
-def own_lines(path: Path) -> Iterator[bytes]:
-    """The lines of a file that was named as a log. Raises EnforcerError at its end if it is something else.
+def checked_lines(path: Path) -> Iterator[bytes]:
+    """Yield the lines of a file that was named as a log. Raises EnforcerError at its end if it is none.
 
     An empty file is a log, and so is one with nothing but the beginning of its first record.
     """
     rest, number = lines(path), 0
     for number, text in enumerate(rest, 1):
         yield text
-        if parsed(text) is not None or (number == 1 and _torn(text)):
+        if parse_record(text) is not None or (number == 1 and _is_torn_record(text)):
             yield from rest
             return
     if number:
@@ -120,26 +125,26 @@ def own_lines(path: Path) -> Iterator[bytes]:
         )
 
 
-def must_be_a_log(path: Path) -> None:
+def check_is_log(path: Path) -> None:
     """Read up to the first record. Raises EnforcerError if there is none."""
-    for text in own_lines(path):
-        if parsed(text) is not None:
+    for text in checked_lines(path):
+        if parse_record(text) is not None:
             return
 
 
-def _torn(text: bytes) -> bool:
-    """Whether it may be the beginning of a record, and not a whole one of something else."""
-    if text.endswith(b"\n") or Record.parse(text) is not None:
+def _is_torn_record(text: bytes) -> bool:
+    """Return True if a line may be the start of a record, and is not a whole JSON object."""
+    if text.endswith(b"\n") or AuditRecord.parse(text) is not None:
         return False
     begun = text.removeprefix(BOM_UTF8)
-    return begun[: len(_BEGINS)] == _BEGINS[: len(begun)]
+    return begun[: len(_RECORD_PREFIX)] == _RECORD_PREFIX[: len(begun)]
 
 
-def _whole(source: Iterable[bytes]) -> Iterator[bytes]:
-    """The lines that came in one piece. Longer ones are damage."""
+def _skip_overlong(source: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines that were read in one piece. Longer ones are damage."""
     piece = False
     for text in source:
-        if len(text) >= MOST_LINE and not text.endswith(b"\n"):
+        if len(text) >= MAX_LINE_BYTES and not text.endswith(b"\n"):
             piece = True
         elif piece:
             piece = False
@@ -147,8 +152,8 @@ def _whole(source: Iterable[bytes]) -> Iterator[bytes]:
             yield text
 
 
-def _joined(source: Iterable[bytes]) -> Iterator[bytes]:
-    """Join lines into blocks. Those before a damaged place of a packed file come before its error."""
+def _join_into_blocks(source: Iterable[bytes]) -> Iterator[bytes]:
+    """Join lines into blocks. Those before the damage in a compressed file precede its error."""
     block = bytearray()
     try:
         for text in source:
@@ -156,7 +161,7 @@ def _joined(source: Iterable[bytes]) -> Iterator[bytes]:
             if len(block) >= _BLOCK:
                 yield bytes(block)
                 block.clear()
-    except Damaged:
+    except DamagedLogFile:
         yield bytes(block)
         raise
     yield bytes(block)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Makes the ``Record`` of a plain line quickly, if msgspec is installed.
+"""Makes the ``AuditRecord`` of a plain line quickly, if msgspec is installed.
 
-A line is plain if ``Record.parse`` would change nothing in it: each value has its type, and each text is short,
-printable ASCII. Nearly all lines are. msgspec checks that, and any doubt leaves the line to ``Record.parse``.
+A line is plain if ``AuditRecord.parse`` would change nothing in it: each value has its type, and each text is short,
+printable ASCII. Nearly all lines are. msgspec checks that, and any doubt leaves the line to ``AuditRecord.parse``.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from operator import attrgetter
 from types import GenericAlias
 from typing import Annotated, Any, NoReturn
 
-from enforcer.audit.read.view import DeviceView, HolderView, Record, corrected
+from enforcer.audit.read.view import AuditRecord, DeviceView, HolderView, corrected_reason
 from enforcer.audit.read.wanted import is_literal
 from enforcer.model.intent import Caller
 from enforcer.util.escape import NAME_LIMIT, to_json
 
 _LIMITS = {"comm": 64, "build_id": 64, "syscall": 64, "reason": 1024, "remedy": 1024}  # none above that of a Record
-_VALUES = attrgetter(*(each.name.replace("errno_", "errno.") for each in fields(Record)))
+_VALUES = attrgetter(*(each.name.replace("errno_", "errno.") for each in fields(AuditRecord)))
 
 
-def plain_record(line: bytes) -> Record | None:
+def plain_record(line: bytes) -> AuditRecord | None:
     """Make the record of a plain line. Returns None for any other line, and without msgspec."""
     codec = _codec()
     if codec is None or not is_literal(line):
@@ -32,15 +32,15 @@ def plain_record(line: bytes) -> Record | None:
         typed = codec.convert(raw, codec.shape)
     except codec.errors:
         return None
-    made = Record(*_VALUES(typed))
-    made.raw, made.plain, made.reason = raw, True, corrected(typed.reason)
+    made = AuditRecord(*_VALUES(typed))
+    made.raw, made.plain, made.reason = raw, True, corrected_reason(typed.reason)
     made.caller = Caller(*codec.values(typed.caller))
     made.holder = HolderView(*codec.values(typed.holder)) if raw.get("holder") else None
     made.device = DeviceView(*codec.values(typed.device)) if raw.get("device") else None
     return made
 
 
-def as_json(record: Record) -> str:
+def as_json(record: AuditRecord) -> str:
     """Write any record exactly as ``to_json`` does."""
     codec = _codec() if record.plain else None
     return codec.encode(record.raw).decode("ascii") if codec else to_json(record.raw)
@@ -59,7 +59,7 @@ class _Codec:
         errno = msgspec.defstruct("Errno", [("name", _text(), ""), ("number", int, 0)], frozen=True)
         caller = _shape(Caller)
         self.shape = _shape(
-            Record,
+            AuditRecord,
             errno=(errno, errno()),
             holder=(_shape(HolderView) | None, None),
             caller=(caller, caller()),
@@ -93,5 +93,8 @@ def _shape(view: Any, **others: tuple[Any, Any]) -> Any:
 
 
 def _no_fractions(text: str) -> NoReturn:
-    """Leave a line with a fraction to the slow way, because msgspec writes some fractions unlike ``to_json``."""
+    """Leave a line with a fraction to the slow path.
+
+    msgspec writes some fractions unlike ``to_json``.
+    """
     raise ValueError(text)

@@ -16,8 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from enforcer.audit.chain import digest
-from enforcer.audit.read.before import Before
-from enforcer.audit.read.once import Once
+from enforcer.audit.read.before import TimeBound
+from enforcer.audit.read.once import DuplicateFilter
 from enforcer.audit.record import GAP
 from enforcer.util.json_fields import number as whole
 from enforcer.util.json_fields import text as shown
@@ -26,7 +26,7 @@ _CHANGED = "the line does not follow from the one before: one of them was change
 
 
 @dataclass(frozen=True, slots=True)
-class Break:
+class ChainBreak:
     """The first line that does not follow from the ones before it."""
 
     line: int
@@ -35,37 +35,39 @@ class Break:
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """What the chain says about a log."""
+    """The result of verifying a log's hash chain."""
 
     lines: int
     gaps: int  # gap records: losses that the log itself admits
     lost: int  # records that they count
     first_prev: str  # what the first line is chained to; empty if the chain begins here
     last_digest: str  # what the next line will be chained to
-    first_break: Break | None
+    first_break: ChainBreak | None
 
     @property
     def ok(self) -> bool:
-        """Whether the chain holds from the first line to the last."""
+        """True if the chain holds from the first line to the last."""
         return self.first_break is None
 
 
 def verify(lines: Iterable[bytes], prev: str | None = None) -> Verification:
-    """Check lines as a binary file yields them. ``prev``: the ``last_digest`` of the file before, if any.
+    """Verify lines as a binary file yields them.
+
+    ``prev`` is the ``last_digest`` of the file before, if any.
 
     If the first line ends as on Windows, the file is a copy from there, and the other lines may end so too.
     """
-    return Chains(several=False, prev=prev).verify(lines)
+    return ChainVerifier(several=False, prev=prev).verify(lines)
 
 
-class Chains:
+class ChainVerifier:
     """Checks the files of a log, oldest first. A file may repeat lines of earlier ones, as a copy does.
 
     With ``several``, the lines of each node are a chain of their own.
     """
 
     def __init__(self, *, several: bool, prev: str | None = None) -> None:
-        self._several, self._once = several, Once()
+        self._several, self._duplicates = several, DuplicateFilter()
         self.ends: dict[str, str] = {} if prev is None else {"": prev}  # by node: the digest of its newest line
         self._firsts = set[str]()  # where a copy may begin in the middle of a file
         self._newest: dict[str, Mapping[str, object]] = {}  # by each name that a chain has or had
@@ -79,7 +81,7 @@ class Chains:
         last = self.ends.get("", "")  # digest of the line before
         good: dict[str, str] = {}  # by node: digest of its last record in this file
         damaged = 0  # number of the first of the damaged lines just before, 0 if there is none
-        breaks: list[Break] = []
+        breaks: list[ChainBreak] = []
         alone: dict[str, int] = {}  # the only line of a node, in the middle of a chain that is not here
         torn, ending = False, b"\n"
         for number, text in enumerate(lines, 1):
@@ -88,7 +90,7 @@ class Chains:
                 text = text.removeprefix(BOM_UTF8)
                 ending = b"\r\n" if text.endswith(b"\r\n") else ending
             line = text.removesuffix(ending).removesuffix(b"\n")
-            record, here = _parsed(line), digest(line)
+            record, here = _parse_object(line), digest(line)
             if record is None:
                 damaged, last = damaged or number, here
                 continue
@@ -98,7 +100,7 @@ class Chains:
             link = shown(record, "after") if damaged else prev
             if node != before and (link == good.get(before) or (node not in self.ends and link in self.ends.values())):
                 self._rename(link, node, good)
-            new = self._once.is_new(shown(record, "node"), whole(record, "seq"), line)
+            new = self._duplicates.is_new(shown(record, "node"), whole(record, "seq"), line)
             if new and record.get("kind") == GAP:
                 gaps, lost = gaps + 1, lost + whole(record, "lost")
             alone.pop(node, None)
@@ -110,24 +112,26 @@ class Chains:
             if not breaks and (new or end is not None):
                 found = _check(record, number, last if damaged else end, damaged, end or "")
                 forked = new and end is not None and end != self.ends.get(node)
-                breaks += [found] if found else [Break(number, "a copy of the log has another line here")] * forked
+                breaks += [found] if found else [ChainBreak(number, "a copy of the log has another line here")] * forked
             if new and end is None and not breaks and self._continues_a_chain(node, record):
-                breaks.append(Break(number, _CHANGED))
+                breaks.append(ChainBreak(number, _CHANGED))
             if node not in good:
                 self._firsts.add(here)
             if new:
                 self.ends[node], self._newest[node] = here, record
             last = good[node] = here
             damaged = 0
-        breaks += [Break(at, "the line is the only one of its node, and follows from none") for at in alone.values()]
+        breaks += [
+            ChainBreak(at, "the line is the only one of its node, and follows from none") for at in alone.values()
+        ]
         if not breaks and (damaged or torn):
-            breaks.append(Break(damaged or number, "the last line is damaged and no record after it says so"))
+            breaks.append(ChainBreak(damaged or number, "the last line is damaged and no record after it says so"))
         if damaged:
             self.ends[node] = last
         return Verification(number, gaps, lost, first_prev, last, min(breaks, key=lambda x: x.line, default=None))
 
     def _continues_a_chain(self, node: str, record: Mapping[str, object]) -> bool:
-        """Tell whether a record that seems to begin another node's log belongs to a known one.
+        """Return True if a record that seems to start another node's log belongs to a known one.
 
         A changed name looks like a rename, and the line after it like the first of a merged log.
         """
@@ -136,15 +140,18 @@ class Chains:
         return node in self._newest or any(_is_same_log(each, record) for each in self._newest.values())
 
     def _rename(self, prev: str, node: str, good: dict[str, str]) -> None:
-        """Let the chain that ends with ``prev`` go on under the node's new name."""
+        """Continue the chain that ends with ``prev`` under the node's new name."""
         for ends in (self.ends, good):
             for old in [name for name, end in ends.items() if end == prev]:
                 ends[node] = ends.pop(old)
 
 
 def _is_same_log(earlier: Mapping[str, object], later: Mapping[str, object]) -> bool:
-    """Tell by two of three signs, because one may have been changed too, or may fit by chance."""
-    before = Before.of(later)
+    """Return True if two of three signs show that the records are of one log.
+
+    One may have been changed too, or may fit by chance.
+    """
+    before = TimeBound.from_record(later)
     signs = (
         shown(later, "boot_id") == shown(earlier, "boot_id") != "",
         whole(later, "seq") > whole(earlier, "seq"),
@@ -153,8 +160,8 @@ def _is_same_log(earlier: Mapping[str, object], later: Mapping[str, object]) -> 
     return sum(signs) >= 2
 
 
-def _parsed(line: bytes) -> Mapping[str, object] | None:
-    """As ``Record.parse``, without looking at each value."""
+def _parse_object(line: bytes) -> Mapping[str, object] | None:
+    """Parse a line like ``AuditRecord.parse``, without checking each value."""
     try:
         value = json.loads(line)
     except (ValueError, RecursionError):
@@ -162,10 +169,10 @@ def _parsed(line: bytes) -> Mapping[str, object] | None:
     return value if isinstance(value, dict) else None
 
 
-def _check(record: Mapping[str, object], number: int, last: str | None, damaged: int, good: str) -> Break | None:
+def _check(record: Mapping[str, object], number: int, last: str | None, damaged: int, good: str) -> ChainBreak | None:
     gap = record.get("kind") == GAP
     if damaged and not (gap and record.get("after") == good):
-        return Break(damaged, "the line is damaged, and the record after it does not account for it")
+        return ChainBreak(damaged, "the line is damaged, and the record after it does not account for it")
     if last is not None and shown(record, "prev") != last and not (gap and record.get("follows") == last):
-        return Break(number, _CHANGED)
+        return ChainBreak(number, _CHANGED)
     return None

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A line of the audit log read back, typed.
+"""A typed view of a line of the audit log.
 
-Logs outlive versions, and the last line of one may be torn. So any line is taken: unknown keys are kept in
-``raw``, missing or mistyped ones become empty, and what is no record at all becomes None. Strings are
-escaped once more, because a log file may have been written by anybody.
+Logs outlive versions, and the last line of one may be torn. So any line is taken: unknown keys are kept in ``raw``,
+missing or mistyped ones become empty, and what is no record at all becomes None. Strings are escaped once more, because
+a log file may have been written by anybody.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ALARMS = frozenset(
 
 @dataclass(slots=True)
 class HolderView:
-    """Who stood in the way, as the record has it."""
+    """The holder of the blocking lease, as recorded."""
 
     node: str
     boot_id: str
@@ -43,7 +43,7 @@ class HolderView:
 
 @dataclass(slots=True)
 class DeviceView:
-    """The device that was wanted, as the record has it."""
+    """The requested device, as recorded."""
 
     dev: str
     name: str
@@ -53,7 +53,7 @@ class DeviceView:
 
 
 @dataclass(slots=True)  # not frozen: that would take longer than reading the line
-class Record:
+class AuditRecord:
     """One line of the log, typed. All strings are escaped, also those of a line that somebody else wrote."""
 
     raw: Mapping[str, object]
@@ -91,17 +91,17 @@ class Record:
     plain: bool = field(default=False, compare=False)  # made by ``plain_lines``
 
     @classmethod
-    def parse(cls, line: bytes | str) -> Record | None:
-        """One line, or None if it is damaged: no JSON, or JSON that is no object."""
+    def parse(cls, line: bytes | str) -> AuditRecord | None:
+        """Parse one line. Return None if it is damaged: no JSON, or JSON that is no object."""
         try:
             value = json.loads(line)
         except (ValueError, RecursionError):
             return None
-        return cls.of(value) if isinstance(value, dict) else None
+        return cls.from_json(value) if isinstance(value, dict) else None
 
     @classmethod
-    def of(cls, raw: Mapping[str, object]) -> Record:
-        """The typed view of a record that was already parsed."""
+    def from_json(cls, raw: Mapping[str, object]) -> AuditRecord:
+        """Build the typed view of a record that was already parsed."""
         errno = mapping(raw, "errno")
         latency = mapping(raw, "latency_us")
         return cls(
@@ -117,7 +117,7 @@ class Record:
             effect=text(raw, "effect"),
             errno_name=text(errno, "name"),
             errno_number=number(errno, "number"),
-            reason=corrected(text(raw, "reason", 1024)),
+            reason=corrected_reason(text(raw, "reason", 1024)),
             rule=text(raw, "rule"),
             default=text(raw, "default"),
             generation=number(raw, "generation"),
@@ -140,13 +140,13 @@ class Record:
         )
 
     @property
-    def logged(self) -> bool:
-        """Whether it has what the log gives every line: a schema, a number, and the hash of the line before."""
+    def is_log_entry(self) -> bool:
+        """True if it has what the log gives every line: a schema, a number and the previous hash."""
         return self.schema > 0 and self.seq > 0 and isinstance(self.raw.get("prev"), str)
 
     @property
     def device_name(self) -> str:
-        """What to call the object of the intent: the path that was typed, the device, or the target."""
+        """The name to show for the request's object: the typed path, the device, or the target."""
         if self.source_path.startswith("/"):
             return self.source_path
         if self.device:
@@ -159,13 +159,13 @@ class Record:
         return parse_time(self.time)
 
 
-def corrected(reason: str) -> str:
+def corrected_reason(reason: str) -> str:
     """Drop the count that older versions wrote after a torn line. That line may have held a record."""
     return reason.removeprefix("0 records lost: ")
 
 
 def parse_time(written: str) -> datetime | None:
-    """RFC 3339 as stores and records write it, aware; None for anything else."""
+    """Parse an RFC 3339 time of a store or a record into an aware one; None for anything else."""
     try:
         at = datetime.fromisoformat(written)
     except ValueError:

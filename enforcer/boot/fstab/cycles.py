@@ -7,7 +7,7 @@ import functools
 from collections.abc import Callable, Iterable, Sequence
 
 from enforcer.boot.fstab import tables
-from enforcer.boot.fstab.tables import Bond, Line
+from enforcer.boot.fstab.tables import BootLine, Dependency
 
 # The generator moves these with their lines, and takes their order before the local targets away.
 _HELPERS = ("systemd-cryptsetup@", "systemd-growfs@", "systemd-pcrfs@", "systemd-quotacheck@", "quotaon@", "blockdev@")
@@ -15,10 +15,13 @@ _LOCAL_TARGETS = ("local-fs.target", "cryptsetup.target")
 
 
 def early_followers(
-    moving: Iterable[Line], lines: Sequence[Line], before: Callable[[str], Iterable[str]]
-) -> dict[Line, str]:
-    """Name for each such line a unit that follows it, and comes before the network. ``before``: that of a unit."""
-    late = tables.dependents(moving, lines, Bond.FOLLOWS)
+    moving: Iterable[BootLine], lines: Sequence[BootLine], before: Callable[[str], Iterable[str]]
+) -> dict[BootLine, str]:
+    """Name for each such line a unit that follows it, and comes before the network.
+
+    ``before(unit)`` returns the unit's ``Before=``.
+    """
+    late = tables.dependents(moving, lines, Dependency.FOLLOWS)
     moved = {line.unit for line in late}
     moved |= {f"{tables.unit_name(x.target)}.automount" for x in late if "x-systemd.automount" in x.options}
     harmless: set[str] = set()
@@ -41,4 +44,4 @@ def early_followers(
     blocked = {
         line: unit for line in late for unit in followers(line.unit) if unit not in _LOCAL_TARGETS and is_early(unit)
     }
-    return {line: blocked[first] for line, first in tables.dependencies(blocked, lines, Bond.FOLLOWS).items()}
+    return {line: blocked[first] for line, first in tables.dependencies(blocked, lines, Dependency.FOLLOWS).items()}

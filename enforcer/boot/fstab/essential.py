@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Names the services and the data that must never wait for a leased disk, because the wait may depend on them."""
+"""The services and data that must never wait for a leased disk, since the wait may depend on them."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from enforcer.boot.fstab.tables import EARLY_TARGET
 
 Before = Callable[[str], Iterable[str]]  # the units that systemd starts after a unit
 
-_OF_STORE = r"etcd|k3s|rke2|corosync|sanlock|wdmd"
+_STORE_SERVICES = r"etcd|k3s|rke2|corosync|sanlock|wdmd"
 _JOBS = r"backup|snapshot|defrag|restore|export|notify"
-_OF_KUBELET = r"kubelet|containerd|crio|cri-docker|docker"
-_OF_OTHERS = r"pacemaker|sbd|pcsd|dlm|lvmlockd|enforcerd?|sshd?|dbus|getty|serial-getty|console-getty|polkit|user"
-_OF_NETWORK = r"systemd|NetworkManager|networking|iscsid|open-iscsi|multipathd|dnsmasq|named|unbound|nscd|nslcd|sssd"
+_KUBELET_SERVICES = r"kubelet|containerd|crio|cri-docker|docker"
+_OTHER_SERVICES = r"pacemaker|sbd|pcsd|dlm|lvmlockd|enforcerd?|sshd?|dbus|getty|serial-getty|console-getty|polkit|user"
+_NETWORK_SERVICES = (
+    r"systemd|NetworkManager|networking|iscsid|open-iscsi|multipathd|dnsmasq|named|unbound|nscd|nslcd|sssd"
+)
 _LOGINS = ("nss-lookup.target", "nss-user-lookup.target", "remote-fs.target", "getty.target")
 # A line that waits leaves the first two. The others end a boot, or let it go on after five minutes.
 _NOT_FOLLOWED = ("local-fs", "cryptsetup", "remote-fs", "multi-user", "graphical", "shutdown")
@@ -25,7 +27,7 @@ _DATA = {
     "Pacemaker": ("/var/lib/pacemaker", "/var/log/pacemaker"),
     "the network": ("/var/lib/NetworkManager", "/var/lib/dhcp", "/var/lib/iscsi"),
 }
-_DATA_OF_KUBELET = {
+_KUBELET_DATA = {
     "the kubelet": ("/var/lib/kubelet", "/etc/kubernetes", "/var/log/pods", "/opt/cni"),
     "the kubelet's runtime": ("/var/lib/containerd", "/var/lib/containers", "/var/lib/docker"),
 }
@@ -37,23 +39,30 @@ def has_kubelet(root: Path) -> bool:
 
 def data_paths(*, kubelet: bool) -> dict[str, str]:
     """Name the owner of each usual directory that the network or a lease store needs."""
-    owners = {**_DATA, **(_DATA_OF_KUBELET if kubelet else {})}
+    owners = {**_DATA, **(_KUBELET_DATA if kubelet else {})}
     return {path: owner for owner, paths in owners.items() for path in paths}
 
 
 def serves_store(unit: str, *, kubelet: bool) -> bool:
-    """Tell whether a lease store may need a service. One such as etcd-backup only has its name."""
-    names = rf"({_OF_STORE})(-[^@]*)?" + f"|{_OF_KUBELET}" * kubelet  # the installer of k3s appends a name of the site
+    """Return True if a lease store may need a service.
+
+    One such as etcd-backup only shares its name.
+    """
+    # The installer of k3s appends a name of the site.
+    names = rf"({_STORE_SERVICES})(-[^@]*)?" + f"|{_KUBELET_SERVICES}" * kubelet
     return bool(re.fullmatch(rf"({names})(@.*)?\.service", unit)) and not re.search(_JOBS, unit.partition("@")[0])
 
 
 def is_essential(unit: str, before: Before, *, kubelet: bool = True) -> bool:
-    """Tell whether the network, the store, the cluster manager or a login needs a service, or one that follows it."""
+    """Return True if the node's basic functions need a service, or one that follows it.
+
+    These are the network, the store, the cluster manager and a login.
+    """
     return any(
         EARLY_TARGET.fullmatch(each)
         or each in _LOGINS
         or serves_store(each, kubelet=kubelet)
-        or (re.fullmatch(rf"({_OF_OTHERS}|{_OF_NETWORK})([-@].*)?\.service", each) and not _comes_last(each))
+        or (re.fullmatch(rf"({_OTHER_SERVICES}|{_NETWORK_SERVICES})([-@].*)?\.service", each) and not _comes_last(each))
         for each in with_followers(unit, before)
     )
 
@@ -70,5 +79,5 @@ def with_followers(unit: str, before: Before) -> Iterator[str]:
 
 
 def _comes_last(unit: str) -> bool:
-    """These follow many services, and nothing that a lease needs follows them."""
+    """Return True for a unit that follows many services, and precedes nothing that a lease needs."""
     return unit.startswith(("enforcer-drain.", "systemd-update-utmp", "systemd-nspawn@"))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the lines of fstab and crypttab that do not mean what they show, because of a pasted character.
+"""Finds the lines of fstab and crypttab that a pasted character has garbled.
 
 Comments may have any character. So may paths, labels and the values of options, as long as the line keeps its shape.
 """
@@ -24,33 +24,36 @@ _FSTAB_SHAPE = re.compile(r"[^ ]+ (/[^ ]*|none|swap) (?!defaults|\d( |$))[^ =]+(
 _CRYPTTAB_SHAPE = re.compile(r"[^ /=]+ (/|[A-Z]+=)[^ ]* [^ ]+ ")
 
 
-class Garbled(NamedTuple):
+class GarbledLine(NamedTuple):
     place: str
     character: str
-    shown: tables.Line | None  # the line as it looks
+    shown: tables.BootLine | None  # the line as it looks
 
     @property
     def message(self) -> str:
-        return f"{self.place} has {pasted.named(self.character)}, so it does not mean what it shows"
+        return f"{self.place} has {pasted.describe_character(self.character)}, so it does not mean what it shows"
 
     @property
     def remedy(self) -> str:
         return f"in {self.place}, {pasted.remedy(self.character)}"
 
 
-def read(root: Path) -> Iterator[Garbled]:
-    """Yield those of the files that can be read. It looks up the paths in doubt, so it is not for the daemon."""
+def read(root: Path) -> Iterator[GarbledLine]:
+    """Yield the garbled lines of the files that can be read.
+
+    It looks up suspect paths, so the daemon must not call it.
+    """
     for file in (tables.FSTAB, tables.CRYPTTAB):
         crypttab = file == tables.CRYPTTAB
         with contextlib.suppress(OSError):
             for number, row in enumerate((root / "etc" / file.name).read_bytes().split(b"\n"), 1):
                 text = row.decode("utf-8", "surrogateescape")
-                if odd := next(filter(None, _mistakes(text, root, crypttab=crypttab)), ""):
-                    shown = _line_of(_bytes(pasted.plain(text)), crypttab=crypttab)
-                    yield Garbled(f"{file}:{number}", odd, shown)
+                if odd := next(filter(None, _odd_characters(text, root, crypttab=crypttab)), ""):
+                    shown = _parse_line(_bytes(pasted.to_plain(text)), crypttab=crypttab)
+                    yield GarbledLine(f"{file}:{number}", odd, shown)
 
 
-def _mistakes(text: str, root: Path, *, crypttab: bool) -> Iterator[str]:
+def _odd_characters(text: str, root: Path, *, crypttab: bool) -> Iterator[str]:
     words = fstab.split_fields(text.replace("\r", " ") if crypttab else text)
     fields = [*takewhile(lambda field: not field.startswith("#"), words)][: 4 if crypttab else 6]
     has_shape = (_CRYPTTAB_SHAPE if crypttab else _FSTAB_SHAPE).match(" ".join(fields))
@@ -59,24 +62,28 @@ def _mistakes(text: str, root: Path, *, crypttab: bool) -> Iterator[str]:
             yield "\r"
         elif at == 3:
             for name, _, value in (option.partition("=") for option in field.split(",")):
-                yield pasted.first(name) or pasted.stray(value)
-                yield pasted.first(value) if len(fields) < 6 and re.search(r" [012]$", pasted.plain(value)) else ""
+                yield pasted.find_first(name) or pasted.find_stray(value)
+                yield (
+                    pasted.find_first(value)
+                    if len(fields) < 6 and re.search(r" [012]$", pasted.to_plain(value))
+                    else ""
+                )
         elif at > 3 or (at == 2 and not (crypttab and "/" in field)):
-            yield pasted.first(field)
-        elif (odd := pasted.first(field)) and not _exists(field, root):
-            _, *joined = pasted.plain(field).split(" ")
+            yield pasted.find_first(field)
+        elif (odd := pasted.find_first(field)) and not _exists(field, root):
+            _, *joined = pasted.to_plain(field).split(" ")
             hides_field = joined and (not has_shape or any(word in ON_A_DEVICE for word in joined))
-            is_wrong = hides_field or _ONLY_ASCII.match(pasted.plain(field))
-            yield odd if is_wrong else pasted.stray(re.sub("^(PART)?LABEL=", "", field))
+            is_wrong = hides_field or _ONLY_ASCII.match(pasted.to_plain(field))
+            yield odd if is_wrong else pasted.find_stray(re.sub("^(PART)?LABEL=", "", field))
 
 
 def _exists(field: str, root: Path) -> bool:
-    line = _line_of(_bytes(f"{field} none"), crypttab=False)
+    line = _parse_line(_bytes(f"{field} none"), crypttab=False)
     path = (line.disk or line.source) if line else ""
     return path.startswith("/") and os.path.lexists(f"{root}{path}")
 
 
-def _line_of(text: bytes, *, crypttab: bool) -> tables.Line | None:
+def _parse_line(text: bytes, *, crypttab: bool) -> tables.BootLine | None:
     """Read one line as the generator does, but follow no link."""
     return next(iter(tables.parse_crypttab(text) if crypttab else tables.parse(text, str)), None)
 

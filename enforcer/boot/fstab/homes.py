@@ -15,7 +15,7 @@ _SCHEMA = 1
 _WORD = re.compile(r"[0-9A-Za-z]{1,64}")
 
 
-class Home(NamedTuple):
+class HomeNote(NamedTuple):
     """One stack. Of all nodes that note it, the one with the highest ``rank`` is its home."""
 
     name: str
@@ -31,27 +31,29 @@ class Home(NamedTuple):
     missed: bool = False  # a boot has waited for its disks in vain
 
 
-def read(root: Path) -> dict[str, Home]:
+def read(root: Path) -> dict[str, HomeNote]:
     """Read the stacks by their keys. A damaged one is left out, and is noted again when it runs."""
     try:
         stored = json.loads((root / FILE).read_bytes())
-        found = {key: _home(each) for key, each in stored["stacks"].items()} if stored["schema"] == _SCHEMA else {}
+        found = (
+            {key: _parse_home(each) for key, each in stored["stacks"].items()} if stored["schema"] == _SCHEMA else {}
+        )
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return {}
     return {key: home for key, home in found.items() if home and _WORD.fullmatch(key)}
 
 
-def _home(stored: Any) -> Home | None:
+def _parse_home(stored: Any) -> HomeNote | None:
     try:
-        home = Home(**{name: stored[name] for name in Home._fields if name in stored})
+        home = HomeNote(**{name: stored[name] for name in HomeNote._fields if name in stored})
         users = tuple(filter(SERVICE.fullmatch, home.users))
         home = home._replace(disks=tuple(map(str, home.disks)), users=users)
     except TypeError:
         return None
-    is_typed = [*map(type, home)] == [*map(type, Home("", ""))]
+    is_typed = [*map(type, home)] == [*map(type, HomeNote("", ""))]
     return home if is_typed and _WORD.fullmatch(home.unit) else None
 
 
-def text(homes: Mapping[str, Home]) -> str:
+def text(homes: Mapping[str, HomeNote]) -> str:
     stacks = {key: home._asdict() for key, home in sorted(homes.items())}
     return json.dumps({"schema": _SCHEMA, "stacks": stacks}, indent=1) + "\n"

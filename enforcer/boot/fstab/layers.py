@@ -14,8 +14,8 @@ MD, VOLUME, BCACHE = "md array", "volume", "bcache device"
 CRYPT = "encrypted device"  # its line of crypttab starts it, with all that lies below
 
 
-class Layer(NamedTuple):
-    """One thing to start."""
+class HeldLayer(NamedTuple):
+    """One array, volume, bcache device or encrypted device to start."""
 
     kind: str
     name: str  # ``GROUP/VOLUME``, or the path of a device
@@ -26,10 +26,10 @@ class Layer(NamedTuple):
         return f"{self.kind} {self.name}"
 
 
-ByDevice = Mapping[str, tuple[Layer, ...]]  # the lowest layer first
+LayersByDevice = Mapping[str, tuple[HeldLayer, ...]]  # the lowest layer first
 
 
-def stored(root: Path) -> dict[str, Any]:
+def read_file(root: Path) -> dict[str, Any]:
     """Read the daemon's file. If it is damaged, the daemon learns anew what it can see."""
     try:
         return dict(json.loads((root / FILE).read_bytes()))
@@ -37,16 +37,19 @@ def stored(root: Path) -> dict[str, Any]:
         return {}
 
 
-def read(root: Path, key: str = "lines") -> ByDevice:
+def read(root: Path, key: str = "lines") -> LayersByDevice:
     """Read ``lines``, which this node has found by itself, or ``starts``, which add to those."""
     try:
-        return {path: from_json(found) for path, found in stored(root).get(key, {}).items()}
+        return {path: from_json(found) for path, found in read_file(root).get(key, {}).items()}
     except (AttributeError, TypeError, ValueError):
         return {}
 
 
-def is_there(root: Path, path: str) -> bool:
-    """Tell whether a device exists. An array that was stopped may leave an empty one behind."""
+def device_exists(root: Path, path: str) -> bool:
+    """Return True if a device exists.
+
+    The empty device that a stopped array may leave does not count.
+    """
     node = root / path.lstrip("/")
     with contextlib.suppress(OSError):
         name = node.resolve().name
@@ -55,6 +58,9 @@ def is_there(root: Path, path: str) -> bool:
     return node.exists()
 
 
-def from_json(found: Any) -> tuple[Layer, ...]:
-    """Raises TypeError, ValueError."""
-    return tuple(Layer(str(kind), str(name), str(uuid), bool(is_plain)) for kind, name, uuid, is_plain, *_ in found)
+def from_json(found: Any) -> tuple[HeldLayer, ...]:
+    """Parse layers from their JSON form.
+
+    Raises TypeError, ValueError.
+    """
+    return tuple(HeldLayer(str(kind), str(name), str(uuid), bool(is_plain)) for kind, name, uuid, is_plain, *_ in found)

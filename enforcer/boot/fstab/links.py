@@ -10,13 +10,14 @@ from pathlib import Path
 
 from enforcer.linux import mountinfo
 
-_MOST_LINKS = 40
+_MAX_LINKS = 40
 
 
-class Links:
-    """It never looks at an automount, because that waits for its mount, which may wait for the caller.
+class LinkResolver:
+    """Resolves the links in a path without touching an automount.
 
-    Unless it ``enters_mounts``, it stays on the root filesystem. A look into another may hang, or fail an umount.
+    An access to one waits for its mount, which may wait for the caller. Unless ``enters_mounts`` is set, it stays on
+    the root filesystem. An access to another one may hang, or make an umount fail.
     """
 
     def __init__(self, root: Path, *, enters_mounts: bool = False) -> None:
@@ -30,7 +31,7 @@ class Links:
             return set()
         return {path for path, fstype in types.items() if fstype == b"autofs" or not self._enters_mounts} - {"/"}
 
-    def resolve(self, path: str, links_left: int = _MOST_LINKS) -> str:
+    def resolve(self, path: str, links_left: int = _MAX_LINKS) -> str:
         parts = Path(os.path.normpath(path)).parts[1:]
         for end in range(1, len(parts) + 1) if links_left else ():
             head = Path("/", *parts[:end])

@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from enforcer.boot.fstab import tables
-from enforcer.boot.fstab.tables import OPTION, Bond, Line
+from enforcer.boot.fstab.tables import OPTION, BootLine, Dependency
 
 FILE = "etc/udev/enforcer-lines.json"  # beside the list of the hold, for the same reasons
 LOCAL, LEASED, MANAGED = "local", "leased", "managed"  # the last: leased, and used by a resource of Pacemaker
 _GENERATORS = ("usr/lib/systemd/system-generators", "etc/systemd/system-generators")
-_STARTS_IT = ("auto", "x-systemd.automount", "x-systemd.wanted-by", "x-systemd.required-by")
+_STARTING_OPTIONS = ("auto", "x-systemd.automount", "x-systemd.wanted-by", "x-systemd.required-by")
 
 
-class Note(NamedTuple):
-    """The content of the file."""
+class BootNote(NamedTuple):
+    """The content of the note's file."""
 
     disks: Mapping[str, str] = {}  # LOCAL, LEASED or MANAGED, by the device path of a line or unit file
     needed: Mapping[str, str] = {}  # the paths whose lines must never wait, each with who needs it
@@ -39,7 +39,7 @@ class Note(NamedTuple):
     def text(self) -> str:
         return json.dumps({"schema": 1, **self._asdict()}, indent=1, sort_keys=True) + "\n"
 
-    def checked(self) -> Note:
+    def checked(self) -> BootNote:
         """Forget which disks are local if the policy was edited after the daemon has last read it."""
         visible = [place for place in self.policy if os.path.lexists(place)]  # it may be mounted later
         if digests(visible) == {place: self.policy[place] for place in visible}:
@@ -48,7 +48,7 @@ class Note(NamedTuple):
 
 
 def has_generator(root: Path) -> bool:
-    """Tell whether a note has any effect on this node."""
+    """Return True if the generator is installed, without which a note has no effect."""
     return any((root / place / "enforcer-fstab-generator").exists() for place in _GENERATORS)
 
 
@@ -62,8 +62,11 @@ def digests(places: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def read(root: Path) -> Note | None:
-    """Return None on a node without a note. A damaged one knows no line, so that every line waits."""
+def read(root: Path) -> BootNote | None:
+    """Read the note, or return None if the node has none.
+
+    A damaged one knows no line, so that every line waits.
+    """
     try:
         body = json.loads((root / FILE).read_bytes())
         texts = {name: {key: str(x) for key, x in body[name].items()} for name in ("disks", "needed", "policy")}
@@ -74,21 +77,21 @@ def read(root: Path) -> Note | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
-        return Note()
-    return Note(texts["disks"], texts["needed"], users, units, texts["policy"], refuses, pacemaker, used_early)
+        return BootNote()
+    return BootNote(texts["disks"], texts["needed"], users, units, texts["policy"], refuses, pacemaker, used_early)
 
 
-def obstacles(lines: Sequence[Line], note: Note, prefix: str) -> dict[Line, str]:
-    """Say for each line why it cannot wait by itself, or "" if it can."""
+def obstacles(lines: Sequence[BootLine], note: BootNote, prefix: str) -> dict[BootLine, str]:
+    """Return for each line why it cannot wait by itself, or "" if it can."""
     paths = dict.fromkeys(("/boot", "/boot/efi"), "the system") | dict(note.needed)
-    above = {str(top): f"{who} needs {path}" for path, who in paths.items() for top in (*Path(path).parents, path)}
+    above = {str(top): f"{user} needs {path}" for path, user in paths.items() for top in (*Path(path).parents, path)}
     needed = {line: above[line.target] for line in lines if line.target in above}
-    first = tables.dependencies(needed, lines, Bond.FOLLOWS)
-    troubles = tables.troubles(lines, prefix)
-    return {line: troubles[line] or (needed[first[line]] if line in first else "") for line in lines}
+    first = tables.dependencies(needed, lines, Dependency.FOLLOWS)
+    problems = tables.problems(lines, prefix)
+    return {line: problems[line] or (needed[first[line]] if line in first else "") for line in lines}
 
 
-def adopt(lines: Sequence[Line], note: Note | None, prefix: str, *, unknown_too: bool = True) -> list[Line]:
+def adopt(lines: Sequence[BootLine], note: BootNote | None, prefix: str, *, unknown_too: bool = True) -> list[BootLine]:
     """Give the option to each line that may need a lease and can wait. Their ``fields`` stay as they are written.
 
     Pacemaker starts late or by hand, so beside it they also get ``nofail``. The lines on its disks get ``noauto``.
@@ -97,22 +100,26 @@ def adopt(lines: Sequence[Line], note: Note | None, prefix: str, *, unknown_too:
         return [*lines]
     cannot, default = obstacles(lines, note, prefix), LEASED if unknown_too else LOCAL
     taken = {x for x in lines if x.disk and not cannot[x] and note.disks.get(x.disk, default) != LOCAL}
-    optional = tables.dependents(taken, lines, Bond.FOLLOWS) if note.pacemaker else {}
-    managed = tables.dependents((x for x in lines if note.disks.get(x.disk) == MANAGED), lines, Bond.REQUIRES)
+    optional = tables.dependents(taken, lines, Dependency.FOLLOWS) if note.pacemaker else {}
+    managed = tables.dependents((x for x in lines if note.disks.get(x.disk) == MANAGED), lines, Dependency.REQUIRES)
 
-    def changed(line: Line) -> Line:
-        options = (*line.options, *(OPTION,) * (line in taken and not line.ours), *("nofail",) * (line in optional))
+    def changed(line: BootLine) -> BootLine:
+        options = (
+            *line.options,
+            *(OPTION,) * (line in taken and not line.asks_for_gate),
+            *("nofail",) * (line in optional),
+        )
         if line in managed:
-            options = (*(each for each in options if each.partition("=")[0] not in _STARTS_IT), "noauto")
+            options = (*(each for each in options if each.partition("=")[0] not in _STARTING_OPTIONS), "noauto")
         return line._replace(options=options)
 
     return [*map(changed, lines)]
 
 
-def unit_lines(note: Note | None) -> list[Line]:
+def unit_lines(note: BootNote | None) -> list[BootLine]:
     """Describe the unit files that wait as lines of fstab. Their numbers are negative, and they have no fields."""
     units = sorted(note.units.items()) if note else []
     return [
-        Line(-number, (), source, target, fstype, (*options.split(","), "_netdev", OPTION), False)
+        BootLine(-number, (), source, target, fstype, (*options.split(","), "_netdev", OPTION), False)
         for number, (target, (source, fstype, options)) in enumerate(units, 1)
     ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads fstab and crypttab, and tells which lines need which.
+"""Parses fstab and crypttab, and finds the dependencies between their lines.
 
 It follows the rules of systemd's generators, because it must arrive at the same unit names. It is part of the
 generator's early copy (see ``boot/generator/generator.py``).
@@ -32,19 +32,22 @@ EARLY_TARGET = re.compile(
 )
 _FAILS_THE_BOOT = re.compile(r"x-systemd\.required-by=(local-fs|sysinit|basic)\.target")
 _UNITS = ("/etc/systemd/system", "/usr/lib/systemd/system")
-LONGEST_UNIT = 255
+MAX_UNIT_LENGTH = 255
 _Key = tuple[str, str]  # a kind of name, and the name
 
 
-class Bond(IntEnum):
-    """The ways in which a line can depend on another one. Each includes those before it."""
+class Dependency(IntEnum):
+    """The kinds of dependency of one line on another.
+
+    Each includes those before it.
+    """
 
     REQUIRES = 1  # it starts the other one, and fails with it
     SHARES = 2  # it has the same device
     FOLLOWS = 3  # it starts later
 
 
-class Line(NamedTuple):
+class BootLine(NamedTuple):
     """One line of fstab or crypttab. ``fields`` are as written, and the rest is unescaped.
 
     A line of crypttab has the type "crypttab", and the device that it unlocks as its target.
@@ -64,7 +67,7 @@ class Line(NamedTuple):
         return self.fstype == CRYPTTAB.name
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The file and the number of the line, or the unit file that it stands for."""
         return f"{CRYPTTAB if self.unlocks else FSTAB}:{self.number}" if self.number >= 0 else self.unit
 
@@ -88,7 +91,7 @@ class Line(NamedTuple):
         return " ".join(self.required) or f"{PREPARE}{unit_name(self.target)}.service"
 
     @property
-    def ours(self) -> bool:
+    def asks_for_gate(self) -> bool:
         """True if the line asks to wait for the gate."""
         return OPTION in self.options or bool(self.required)
 
@@ -122,17 +125,17 @@ class Line(NamedTuple):
         """The name under which the daemon keeps the steps of this line until it is mounted."""
         return f"fstab-{os.fsencode(self.target).hex()}"
 
-    def needs(self, other: Line) -> bool:
+    def needs(self, other: BootLine) -> bool:
         """True if systemd cannot mount this line before the other one, or before its device."""
-        return not set(self._references(Bond.FOLLOWS)).isdisjoint(other._keys())
+        return not set(self._references(Dependency.FOLLOWS)).isdisjoint(other._keys())
 
-    def _references(self, bond: Bond) -> Iterator[_Key]:
+    def _references(self, bond: Dependency) -> Iterator[_Key]:
         """Yield the keys of all that this line depends on."""
         paths = [self.target, self.source, *self._values("requires-mounts-for")]
         names = self._values("requires")
-        if bond >= Bond.SHARES and self.device:
+        if bond >= Dependency.SHARES and self.device:
             yield "device", self.device
-        if bond >= Bond.FOLLOWS:
+        if bond >= Dependency.FOLLOWS:
             paths += self._values("wants-mounts-for")
             names += self._values("wants", "after")
             yield from (("before", name) for name in self._names())
@@ -159,7 +162,7 @@ class Line(NamedTuple):
 
 
 def _plain_name(name: str) -> str:
-    return _simple(name) if name.startswith("/") else name
+    return _normalize(name) if name.startswith("/") else name
 
 
 def _device(source: str, tags: tuple[str, ...] = _TAGS) -> str:
@@ -175,32 +178,32 @@ def _hex(match: re.Match[str]) -> str:
     return "".join(f"\\x{byte:02x}" for byte in os.fsencode(match[0]))
 
 
-def below(path: str, top: str) -> bool:
+def is_below(path: str, top: str) -> bool:
     """True if a path is ``top``, or lies in it."""
     return top.startswith("/") and f"{path}/".startswith(top.rstrip("/") + "/")
 
 
-def _simple(path: str) -> str:
+def _normalize(path: str) -> str:
     return "/" + "/".join(part for part in path.split("/") if part not in ("", "."))
 
 
 def unit_name(path: str) -> str:
     """Escape a path as ``systemd-escape --path`` does."""
-    return re.sub(r"^\.|[^0-9A-Za-z:_./]", _hex, _simple(path)[1:]).replace("/", "-") or "-"
+    return re.sub(r"^\.|[^0-9A-Za-z:_./]", _hex, _normalize(path)[1:]).replace("/", "-") or "-"
 
 
-def parse(data: bytes, resolve: Callable[[str], str] = os.path.realpath) -> Iterator[Line]:
+def parse(data: bytes, resolve: Callable[[str], str] = os.path.realpath) -> Iterator[BootLine]:
     """Yield the lines in their order. Any bytes may be given. ``resolve`` follows the links in a mount point."""
     for number, fields, (source, target, fstype, options, _, passno) in fstab.parse_as_systemd(data):
         # systemd names the unit after the place that a link leads to. A look at a server's directory may hang.
         if target.startswith("/"):
             remote = ":/" in source or source.startswith("//") or fstype.startswith("fuse")
-            target = _simple(target if remote and "enforcer" not in options else resolve(target))
+            target = _normalize(target if remote and "enforcer" not in options else resolve(target))
         checked = bool(re.match(r"[+-]?0*[1-9]", passno))
-        yield Line(number, fields, source, target, fstype, tuple(options.split(",")), checked)
+        yield BootLine(number, fields, source, target, fstype, tuple(options.split(",")), checked)
 
 
-def read(path: Path = FSTAB, resolve: Callable[[str], str] = os.path.realpath) -> list[Line]:
+def read(path: Path = FSTAB, resolve: Callable[[str], str] = os.path.realpath) -> list[BootLine]:
     """Read fstab. A node may have none. Raises OSError."""
     try:
         return list(parse(path.read_bytes(), resolve))
@@ -208,7 +211,7 @@ def read(path: Path = FSTAB, resolve: Callable[[str], str] = os.path.realpath) -
         return []
 
 
-def read_crypttab(path: Path = CRYPTTAB) -> list[Line]:
+def read_crypttab(path: Path = CRYPTTAB) -> list[BootLine]:
     """Read crypttab. A node may have none, and often only root may read it."""
     try:
         return parse_crypttab(path.read_bytes())
@@ -216,7 +219,7 @@ def read_crypttab(path: Path = CRYPTTAB) -> list[Line]:
         return []
 
 
-def parse_crypttab(data: bytes) -> list[Line]:
+def parse_crypttab(data: bytes) -> list[BootLine]:
     """List the lines in their order. Any bytes may be given. As for systemd, only blanks of ASCII end a field."""
     lines = []
     for number, text in enumerate(data.split(b"\n"), 1):
@@ -233,47 +236,50 @@ def parse_crypttab(data: bytes) -> list[Line]:
                 options.append(f"x-systemd.requires={device}")
             elif file.startswith("/"):
                 options.append(f"x-systemd.requires-mounts-for={file}")
-        lines.append(Line(number, fields, source, f"/dev/mapper/{name}", CRYPTTAB.name, tuple(options), False))
+        lines.append(BootLine(number, fields, source, f"/dev/mapper/{name}", CRYPTTAB.name, tuple(options), False))
     return lines
 
 
-def with_dependents(line: Line, lines: Sequence[Line]) -> list[Line]:
-    """The line, and all lines that must wait whenever it does."""
-    return [*dependents([line], lines, Bond.FOLLOWS)]
+def with_dependents(line: BootLine, lines: Sequence[BootLine]) -> list[BootLine]:
+    """Return the line, and all lines that must wait whenever it does."""
+    return [*dependents([line], lines, Dependency.FOLLOWS)]
 
 
-def dependents(first: Iterable[Line], lines: Sequence[Line], bond: Bond) -> dict[Line, Line]:
+def dependents(first: Iterable[BootLine], lines: Sequence[BootLine], bond: Dependency) -> dict[BootLine, BootLine]:
     """Map the ``first`` lines, and all that depend on one of them, to the nearest of the first."""
-    return _reached(first, lines, Line._keys, lambda line: line._references(bond))
+    return _traverse(first, lines, BootLine._keys, lambda line: line._references(bond))
 
 
-def dependencies(first: Iterable[Line], lines: Sequence[Line], bond: Bond) -> dict[Line, Line]:
+def dependencies(first: Iterable[BootLine], lines: Sequence[BootLine], bond: Dependency) -> dict[BootLine, BootLine]:
     """Map the ``first`` lines, and all that one of them depends on, to the nearest of the first."""
-    return _reached(first, lines, lambda line: line._references(bond), Line._keys)
+    return _traverse(first, lines, lambda line: line._references(bond), BootLine._keys)
 
 
-def direct_dependencies(lines: Sequence[Line]) -> dict[Line, list[Line]]:
+def direct_dependencies(lines: Sequence[BootLine]) -> dict[BootLine, list[BootLine]]:
     """List for each line the others that it needs. Lines of one device need each other, and are left out."""
-    index = _index(lines, Line._keys)
-    keys = {line: [key for key in line._references(Bond.FOLLOWS) if key[0] != "device"] for line in lines}
+    index = _index(lines, BootLine._keys)
+    keys = {line: [key for key in line._references(Dependency.FOLLOWS) if key[0] != "device"] for line in lines}
     return {line: sorted({each for key in keys[line] for each in index.get(key, ())} - {line}) for line in lines}
 
 
-def _index(lines: Sequence[Line], keys: Callable[[Line], Iterable[_Key]]) -> dict[_Key, list[Line]]:
-    index: dict[_Key, list[Line]] = {}
+def _index(lines: Sequence[BootLine], keys: Callable[[BootLine], Iterable[_Key]]) -> dict[_Key, list[BootLine]]:
+    index: dict[_Key, list[BootLine]] = {}
     for line in lines:
         for key in keys(line):
             index.setdefault(key, []).append(line)
     return index
 
 
-def _reached(
-    first: Iterable[Line],
-    lines: Sequence[Line],
-    leaves_by: Callable[[Line], Iterable[_Key]],
-    enters_by: Callable[[Line], Iterable[_Key]],
-) -> dict[Line, Line]:
-    """Follow each key once, so that the time is linear in the lines."""
+def _traverse(
+    first: Iterable[BootLine],
+    lines: Sequence[BootLine],
+    leaves_by: Callable[[BootLine], Iterable[_Key]],
+    enters_by: Callable[[BootLine], Iterable[_Key]],
+) -> dict[BootLine, BootLine]:
+    """Map each reachable line to the nearest of the ``first``.
+
+    Each key is followed once, so that the time is linear in the lines.
+    """
     found = {line: line for line in first}
     queue = [*found]
     index = _index(lines, enters_by) if queue else {}
@@ -285,38 +291,38 @@ def _reached(
     return found
 
 
-def trouble(line: Line, lines: Sequence[Line], prefix: str) -> str:
-    """Say why one of our lines cannot wait for the gate, or "" if it can."""
-    return troubles(lines if line in lines else [*lines, line], prefix)[line]
+def problem(line: BootLine, lines: Sequence[BootLine], prefix: str) -> str:
+    """Return why one of our lines cannot wait for the gate, or "" if it can."""
+    return problems(lines if line in lines else [*lines, line], prefix)[line]
 
 
-def troubles(lines: Sequence[Line], prefix: str) -> dict[Line, str]:
-    """Do the same for all lines."""
-    early = {line: why for line in lines if (why := _comes_early(line, prefix))}
-    needed_by = dependencies(early, lines, Bond.FOLLOWS)
+def problems(lines: Sequence[BootLine], prefix: str) -> dict[BootLine, str]:
+    """Return for each line why it cannot wait for the gate, or "" if it can."""
+    early = {line: why for line in lines if (why := _early_reason(line, prefix))}
+    needed_by = dependencies(early, lines, Dependency.FOLLOWS)
     first_number = {line.target: line.number for line in sorted(lines, reverse=True)}
 
-    def of(line: Line) -> str:
+    def of(line: BootLine) -> str:
         if line.fstype == "swap":
             return early[line]
         if not line.target.startswith("/"):
             return "the mount point is not an absolute path"
         if first_number[line.target] < line.number:
             return "an earlier line has the same mount point"
-        if len(f"{PREPARE}{unit_name(line.target)}.service") > LONGEST_UNIT:
+        if len(f"{PREPARE}{unit_name(line.target)}.service") > MAX_UNIT_LENGTH:
             return "the mount point is too long for the name of a unit"
         if (user := needed_by.get(line, line)) == line:
             return early.get(line, "")
-        return f"{f'line {user.number}' if user.unlocks == line.unlocks else user.place} needs it, and {early[user]}"
+        return f"{f'line {user.number}' if user.unlocks == line.unlocks else user.location} needs it, and {early[user]}"
 
     return {line: of(line) for line in lines}
 
 
-def _comes_early(line: Line, prefix: str) -> str:
-    """Say why a line must be mounted before the network is up, or "" if it need not be."""
+def _early_reason(line: BootLine, prefix: str) -> str:
+    """Return why a line must be mounted before the network is up, or "" if it need not be."""
     if line.fstype == "swap":
         return "swap starts before the network"
-    if why := starts_the_system(line, prefix):
+    if why := system_needs_reason(line, prefix):
         return why
     early = [f"x-systemd.before={unit}" for unit in line._values("before") if _starts_early(unit)]
     if early := early or list(filter(_FAILS_THE_BOOT.fullmatch, line.options)):
@@ -341,15 +347,15 @@ def _starts_early(unit: str, seen: tuple[str, ...] = ()) -> bool:
     return False
 
 
-def system_disks(lines: Sequence[Line], prefix: str) -> list[str]:
+def system_disks(lines: Sequence[BootLine], prefix: str) -> list[str]:
     """List the devices of the lines that start the system, of /boot, and of all that these need."""
-    first = (line for line in lines if starts_the_system(line, prefix) or line.target in ("/boot", "/boot/efi"))
-    return sorted({line.disk for line in dependencies(first, lines, Bond.FOLLOWS)} - {""})
+    first = (line for line in lines if system_needs_reason(line, prefix) or line.target in ("/boot", "/boot/efi"))
+    return sorted({line.disk for line in dependencies(first, lines, Dependency.FOLLOWS)} - {""})
 
 
-def starts_the_system(line: Line, prefix: str) -> str:
-    """Say why the system or the daemon cannot start without a line, or "" if they can."""
+def system_needs_reason(line: BootLine, prefix: str) -> str:
+    """Return why the system or the daemon cannot start without a line, or "" if they can."""
     early = (*_NEEDED_EARLY, *_NEEDED_BY_SYSINIT, prefix)
-    if needed := next((path for path in early if below(path, line.target)), ""):
+    if needed := next((path for path in early if is_below(path, line.target)), ""):
         return f"{needed} is needed before the network"
     return next((f"{option} puts it before the network" for option in line.options if option in _IN_INITRD), "")

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from enforcer.boot.fstab.tables import Line
+from enforcer.boot.fstab.tables import BootLine
 
 _ENABLED = Path("etc/systemd/system")
 _SOURCES = (_ENABLED, *(Path(top, "lib/systemd/system") for top in ("usr/local", "usr", "")))  # the first one wins
@@ -22,13 +22,13 @@ _AS_OPTIONS = {
     "RequiresMountsFor": "requires-mounts-for",
     "After": "after",
 }
-_OF_SERVICES = {
+_SERVICE_OPTIONS = {
     "Wants": "requires",
     **dict.fromkeys(("WantsMountsFor", "WorkingDirectory", "RootDirectory"), "requires-mounts-for"),
 }
 
 
-def read(root: Path, *kinds: str) -> Iterator[tuple[Line, str]]:
+def read(root: Path, *kinds: str) -> Iterator[tuple[BootLine, str]]:
     """Yield each enabled or locally written unit of these kinds, with its file. A service has only options."""
     starters: dict[str, list[Path]] = {
         x.name: [] for x in sorted((root / _ENABLED).glob("*")) if x.name.endswith(kinds)
@@ -43,7 +43,7 @@ def read(root: Path, *kinds: str) -> Iterator[tuple[Line, str]]:
         options = ["noauto", *(option for option in listed.split(",") if not option.startswith(("x-", "auto")))]
         if keys.get("DefaultDependencies", [""])[-1] in ("no", "false", "0", "off"):
             options.append("nofail")  # both take its order before local-fs.target away
-        for key, option in (_AS_OPTIONS | (_OF_SERVICES if name.endswith(".service") else {})).items():
+        for key, option in (_AS_OPTIONS | (_SERVICE_OPTIONS if name.endswith(".service") else {})).items():
             options += [
                 f"x-systemd.{option}={word.lstrip('-')}" for value in keys.get(key, ()) for word in value.split()
             ]
@@ -53,7 +53,7 @@ def read(root: Path, *kinds: str) -> Iterator[tuple[Line, str]]:
         if name.endswith(".automount"):
             target += ".automount"  # it needs the directories above, and not its own mount
         fstype = "swap" if name.endswith(".swap") else fstype
-        yield Line(0, (name,), source, target, fstype, tuple(options), False), place
+        yield BootLine(0, (name,), source, target, fstype, tuple(options), False), place
 
 
 def _settings(root: Path, name: str) -> tuple[str, dict[str, list[str]]]:
@@ -62,12 +62,12 @@ def _settings(root: Path, name: str) -> tuple[str, dict[str, list[str]]]:
     file = next((each for each in files if (root / each).exists()), _ENABLED / name)
     drop_ins = sorted(drop_in for each in names for drop_in in (root / _ENABLED / f"{each}.d").glob("*.conf"))
     keys: dict[str, list[str]] = {}
-    for key, value in _SETTING.findall("\n".join(map(_text_of, (root / file, *drop_ins)))):
+    for key, value in _SETTING.findall("\n".join(map(_read_text, (root / file, *drop_ins)))):
         keys.setdefault(key, []).append(value.strip())
     return f"/{file}", keys
 
 
-def _text_of(file: Path) -> str:
+def _read_text(file: Path) -> str:
     try:
         return os.fsdecode(file.read_bytes())
     except OSError:

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from enforcer.boot.fstab import tables
-from enforcer.boot.fstab.tables import LONGEST_UNIT, Bond, Line, unit_name
+from enforcer.boot.fstab.tables import MAX_UNIT_LENGTH, BootLine, Dependency, unit_name
 from enforcer.boot.generator.drop_ins import drop_in
 
 WAITING = "run/enforcer/waiting"  # a file for each line that waits or is refused, named as the instance of its units
@@ -27,15 +27,18 @@ _STARTERS = ("x-systemd.wanted-by=", "x-systemd.required-by=")
 _FOLLOWS = ("x-systemd.after=", "x-systemd.requires=", "x-systemd.wants=")
 
 
-def starts_by_itself(line: Line) -> bool:
-    """Tell whether a line is a mount that a boot starts. systemd ignores ``noauto`` if the line names its starters."""
+def starts_by_itself(line: BootLine) -> bool:
+    """Return True if a line is a mount that a boot starts.
+
+    systemd ignores ``noauto`` if the line names its starters.
+    """
     if not _has_directory(line):
         return False
     last = [option for option in line.options if option in ("auto", "noauto")][-1:]
     return last != ["noauto"] or any(option.startswith(_STARTERS) for option in line.options)
 
 
-def guard(waiting: Sequence[Line], users: Mapping[str, Sequence[str]], normal: Path) -> None:
+def guard(waiting: Sequence[BootLine], users: Mapping[str, Sequence[str]], normal: Path) -> None:
     """Write the drop-ins for these lines. ``users``: the services of each mount point. Raises OSError."""
     # enforcerd.service wants it too, but may be disabled.
     drop_in(normal, "sysinit.target", "unseal", "[Unit]", "Wants=enforcer-unseal.service")
@@ -54,15 +57,18 @@ def guard(waiting: Sequence[Line], users: Mapping[str, Sequence[str]], normal: P
         drop_in(normal, service, "await", "[Unit]", *orders)
 
 
-def _has_directory(line: Line) -> bool:
-    """An automount needs no guard, because each access waits for its mount."""
+def _has_directory(line: BootLine) -> bool:
+    """Return True if a line has a mount point to guard.
+
+    An automount needs no guard, because each access waits for its mount.
+    """
     if line.unlocks or line.fstype == "swap" or _AUTOMOUNT in line.options or not line.target.startswith("/"):
         return False
-    return len(f"enforcer-mounted@{unit_name(line.target)}.service") <= LONGEST_UNIT
+    return len(f"enforcer-mounted@{unit_name(line.target)}.service") <= MAX_UNIT_LENGTH
 
 
-def _may_wait(services: Sequence[str], line: Line, lines: Sequence[Line]) -> list[str]:
+def _may_wait(services: Sequence[str], line: BootLine, lines: Sequence[BootLine]) -> list[str]:
     """Leave out the services that the mount itself waits for."""
-    needed = tables.dependencies([line], lines, Bond.FOLLOWS) if services else {}
+    needed = tables.dependencies([line], lines, Dependency.FOLLOWS) if services else {}
     first = {option.partition("=")[2] for each in needed for option in each.options if option.startswith(_FOLLOWS)}
     return [service for service in services if _SERVICE.fullmatch(service) and service not in first]

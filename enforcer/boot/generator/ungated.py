@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer.boot.fstab import note, tables
-from enforcer.boot.fstab.tables import LONGEST_UNIT, Bond, Line, unit_name
+from enforcer.boot.fstab.tables import MAX_UNIT_LENGTH, BootLine, Dependency, unit_name
 from enforcer.boot.generator.drop_ins import drop_in, mask
 
 ETC = Path("/etc")
@@ -24,19 +24,22 @@ def dangers(etc: Path = ETC) -> list[str]:
     """Warn of each line of this machine that is unsafe without the gate, in the journal's words. Raises OSError."""
     lines = [*tables.read(etc / "fstab"), *tables.read_crypttab(etc / "crypttab")]
     lines = note.adopt(lines, note.read(etc.parent), sys.prefix, unknown_too=False)
-    return [] if _is_alone(etc) else [_danger(line) for line in trusting(lines)]
+    return [] if _is_alone(etc) else [_describe_danger(line) for line in lines_relying_on_gate(lines)]
 
 
 def switch_in(switches: Sequence[str]) -> str:
-    """The word that takes the gate out of this boot, or "". The units heed any "off", and the daemon the last word."""
-    said = [word.replace('"', "") for word in switches if word.lstrip('"').startswith("enforcer=")]
-    if "enforcer=off" in said:
+    """Return the kernel option that takes the gate out of this boot, or "".
+
+    The units heed any "off", and the daemon the last option.
+    """
+    words = [word.replace('"', "") for word in switches if word.lstrip('"').startswith("enforcer=")]
+    if "enforcer=off" in words:
         return "enforcer=off"
-    return "enforcer=audit" if said[-1:] == ["enforcer=audit"] else ""
+    return "enforcer=audit" if words[-1:] == ["enforcer=audit"] else ""
 
 
-def _switch_now(switches: Sequence[str], etc: Path) -> str:
-    """The word of the kernel command line, or else the command that has switched the gate off, or ""."""
+def _current_switch(switches: Sequence[str], etc: Path) -> str:
+    """Return that kernel option, or else the command that has switched the gate off, or ""."""
     return switch_in(switches) or (_COMMAND if (etc.parent / _OFF).exists() else "")
 
 
@@ -45,8 +48,11 @@ def _unless(switch: str) -> str:
     return f"PathExists=!/{_OFF}" if switch == _COMMAND else f"KernelCommandLine=!{switch}"
 
 
-def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path) -> Iterator[str]:
-    """Write the units of a boot with this ``switch``, and yield the sentences for the journal. Raises OSError."""
+def bar(lines: Sequence[BootLine], early: Path, prefix: str, switch: str, etc: Path) -> Iterator[str]:
+    """Write the units of a boot with this ``switch``, and yield the messages for the journal.
+
+    Raises OSError.
+    """
     if not _is_alone(etc):
         yield from _bar_lines(lines, early, prefix, switch)
         for pool in bar_pools(etc, early, _unless(switch)):
@@ -56,11 +62,14 @@ def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path)
 def _is_alone(etc: Path) -> bool:
     """True if the settings say that no other node exists. After a typo, the daemon starts with their last copy."""
     last = etc / "enforcer/.enforcer.toml.last"
-    return _says_alone(etc / "enforcer/enforcer.toml") and (not last.exists() or _says_alone(last))
+    return _is_standalone_config(etc / "enforcer/enforcer.toml") and (not last.exists() or _is_standalone_config(last))
 
 
-def _says_alone(file: Path) -> bool:
-    """If the file cannot be read, there may be another node."""
+def _is_standalone_config(file: Path) -> bool:
+    """Return True if a settings file describes a node without peers.
+
+    If the file cannot be read, there may be another node.
+    """
     try:
         import tomllib  # the system's Python may be too old for it
 
@@ -72,16 +81,19 @@ def _says_alone(file: Path) -> bool:
     return (kind, view) == ("sqlite", "none")
 
 
-def trusting(lines: Sequence[Line]) -> list[Line]:
-    """The lines that were written in trust of the gate. Those of 0.1.0 require the daemon itself."""
+def lines_relying_on_gate(lines: Sequence[BootLine]) -> list[BootLine]:
+    """Return the lines that rely on the gate.
+
+    Those of 0.1.0 require the daemon itself.
+    """
     old = "x-systemd.requires=enforcer"
-    return [line for line in lines if line.ours or any(option.startswith(old) for option in line.options)]
+    return [line for line in lines if line.asks_for_gate or any(option.startswith(old) for option in line.options)]
 
 
-def _danger(line: Line) -> str:
+def _describe_danger(line: BootLine) -> str:
     name = line.source if line.fstype == "swap" else line.target
     shown = "".join(letter if letter.isprintable() else "?" for letter in name)
-    return f"{line.place} relies on the gate: without it, this node could write to {shown} while another node does"
+    return f"{line.location} relies on the gate: without it, this node could write to {shown} while another node does"
 
 
 def bar_unit(unit: str, early: Path, unless: str) -> None:
@@ -92,7 +104,7 @@ def bar_unit(unit: str, early: Path, unless: str) -> None:
         mask(early / f"{target}.target.wants" / unit)
 
 
-def bar_line(line: Line, early: Path, unless: str) -> None:
+def bar_line(line: BootLine, early: Path, unless: str) -> None:
     """Keep systemd from starting a line, whatever asks for it. mount(8) does not ask systemd.
 
     The line gets an assertion, because a unit that a condition skips satisfies ``Requires=``: a database would start on
@@ -104,20 +116,22 @@ def bar_line(line: Line, early: Path, unless: str) -> None:
     tools = ("fsck", "makefs", "mkswap") if line.device or line.source.startswith("/") else ()
     helpers = [f"systemd-{tool}@{unit_name(line.device or line.source)}.service" for tool in tools]
     for unit in (*helpers, *line.preparation.split()):
-        if len(f"{unit}.d") <= LONGEST_UNIT:
+        if len(f"{unit}.d") <= MAX_UNIT_LENGTH:
             drop_in(early, unit, "barred", "[Unit]", f"Condition{unless}")
 
 
-def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> Iterator[str]:
+def _bar_lines(lines: Sequence[BootLine], early: Path, prefix: str, switch: str) -> Iterator[str]:
     """Bar the lines that rely on the gate, and those that use them. Yield a sentence for each of the former."""
     first = {line.target: line for line in reversed(lines)}  # systemd takes the earlier line
     unlocking = {line.target: line for line in reversed(lines) if line.unlocks}
-    relying = (line for line in trusting(lines) if line.fstype == "swap" or first[line.target] == line)
+    relying = (line for line in lines_relying_on_gate(lines) if line.fstype == "swap" or first[line.target] == line)
     lowest = {line: unlocking.get(line.source, line) for line in relying}
-    system = {line: why for line in lines if (why := tables.starts_the_system(line, prefix))}
-    spared = {line: system[user] for line, user in tables.dependencies(system, lines, Bond.SHARES).items()}
-    users: dict[Line, list[Line]] = {}
-    for each, low in tables.dependents((x for x in lowest.values() if x not in spared), lines, Bond.SHARES).items():
+    system = {line: why for line in lines if (why := tables.system_needs_reason(line, prefix))}
+    spared = {line: system[user] for line, user in tables.dependencies(system, lines, Dependency.SHARES).items()}
+    users: dict[BootLine, list[BootLine]] = {}
+    for each, low in tables.dependents(
+        (x for x in lowest.values() if x not in spared), lines, Dependency.SHARES
+    ).items():
         users.setdefault(low, []).append(each)
         try:
             bar_line(each, early, _unless(switch))
@@ -125,10 +139,10 @@ def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> 
             spared[low] = error.strerror or str(error)
     for line, low in lowest.items():
         if low in spared:
-            yield f"{_danger(line)}. This boot has {switch}, and uses it anyway: {spared[low]}"
+            yield f"{_describe_danger(line)}. This boot has {switch}, and uses it anyway: {spared[low]}"
         else:
-            others = "".join(f", and {each.place} too" for each in users.pop(low, ()) if each != line)
-            yield f"{_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
+            others = "".join(f", and {each.location} too" for each in users.pop(low, ()) if each != line)
+            yield f"{_describe_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
 
 
 def bar_pools(etc: Path, early: Path, unless: str) -> list[str]:

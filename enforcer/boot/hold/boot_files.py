@@ -14,7 +14,11 @@ _NO_FREEZE = (errno.EOPNOTSUPP, errno.EBUSY, errno.EPERM)  # FAT; frozen by some
 
 
 def replace(new: Path, old: Path, root: Path, *, for_loader: bool = True) -> None:
-    """``root``: the top of the system that boots from it. ``for_loader``: a boot loader reads it. Raises OSError."""
+    """Replace a file durably.
+
+    ``root`` is the top of the system that boots from it. ``for_loader`` means that a boot loader reads it. Raises
+    OSError.
+    """
     with new.open("rb") as file:
         try:
             os.fsync(file.fileno())
@@ -27,16 +31,19 @@ def replace(new: Path, old: Path, root: Path, *, for_loader: bool = True) -> Non
         # Like dracut, never freeze the root filesystem. A subvolume of it has no major number.
         device = os.fstat(directory).st_dev
         if for_loader and os.major(device) and device != root.stat().st_dev:
-            _empty_journal(directory)
+            _flush_journal(directory)
     except OSError as error:  # an error of a descriptor names no file
-        said = f"{error.strerror}, so the new file may not be on the disk: check that before a reboot"
-        raise OSError(error.errno, said, str(old)) from None
+        message = f"{error.strerror}, so the new file may not be on the disk: check that before a reboot"
+        raise OSError(error.errno, message, str(old)) from None
     finally:
         os.close(directory)
 
 
-def _empty_journal(directory: int) -> None:
-    """A sync leaves the rename in the journal, which GRUB does not read. A freeze writes it to its place."""
+def _flush_journal(directory: int) -> None:
+    """Flush the filesystem's journal by a freeze and a thaw.
+
+    A sync leaves the rename in the journal, which GRUB does not read.
+    """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # Ctrl-C must not leave it frozen
     try:
         try:

@@ -23,7 +23,7 @@ from enforcer.util.errors import EnforcerError
 
 _HEADER = re.compile(rb"07070[12][0-9A-Fa-f]{104}")
 _BOOTCONFIG = b"#BOOTCONFIG\n"  # the end of settings for the kernel, which may follow the archives
-_MOST_BYTES = 4 << 20  # of a wanted file
+_MAX_BYTES = 4 << 20  # of a wanted file
 _CHUNK = 1 << 20
 _NOTHING = re.compile("(?!)")
 
@@ -32,30 +32,32 @@ class BadImage(EnforcerError):
     """An initramfs cannot be read."""
 
 
-class _Found(NamedTuple):
+class _Extraction(NamedTuple):
     wanted: re.Pattern[str]
-    only_named: re.Pattern[str]
+    name_only: re.Pattern[str]
     files: dict[str, bytes]
 
 
 def read(
-    image: Path, wanted: re.Pattern[str], only_named: re.Pattern[str] = _NOTHING, *, is_unified: bool = False
+    image: Path, wanted: re.Pattern[str], name_only: re.Pattern[str] = _NOTHING, *, is_unified: bool = False
 ) -> dict[str, bytes]:
-    """Return the wanted files by their paths. A link counts as an empty file, as do those ``only_named``.
+    """Return the wanted files by their paths.
+
+    A link counts as an empty file, as do the files that match ``name_only``.
 
     Raises BadImage.
     """
-    found = _Found(wanted, only_named, {})
+    found = _Extraction(wanted, name_only, {})
     try:
-        with _section(image) if is_unified else image.open("rb") as file:
-            if rest := _archives(file, found):
-                _compressed(file, rest, found)
+        with _open_initrd_section(image) if is_unified else image.open("rb") as file:
+            if rest := _read_archives(file, found):
+                _read_compressed(file, rest, found)
     except OSError as error:
         raise BadImage(f"{error.filename or image}: {error.strerror}") from None
     return found.files
 
 
-def _section(image: Path) -> io.BufferedReader:
+def _open_initrd_section(image: Path) -> io.BufferedReader:
     """Copy the section .initrd of a unified kernel image, which is a PE file, into memory."""
     with image.open("rb") as file:
         head = file.read(_CHUNK)
@@ -73,7 +75,7 @@ def _section(image: Path) -> io.BufferedReader:
             return Path(f"/proc/self/fd/{copy.fileno()}").open("rb")
 
 
-def _compressed(file: io.BufferedReader, start: bytes, found: _Found) -> None:
+def _read_compressed(file: io.BufferedReader, start: bytes, found: _Extraction) -> None:
     compressor = compressors.identify(start)
     if compressor is None or not compressor.is_bootable:
         if _BOOTCONFIG in start + file.read(_CHUNK):
@@ -81,18 +83,18 @@ def _compressed(file: io.BufferedReader, start: bytes, found: _Found) -> None:
         raise BadImage("its format is unknown")
     program = compressor.program
     os.lseek(file.fileno(), file.tell() - len(start), os.SEEK_SET)
-    with priority.ordinary():
+    with priority.normal_priority():
         child = subprocess.Popen([program, "-dc"], stdin=file, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     with child:
         assert isinstance(child.stdout, io.BufferedReader)
-        if not child.stdout.peek(1) or _archives(child.stdout, found):
+        if not child.stdout.peek(1) or _read_archives(child.stdout, found):
             raise BadImage(f"{program} finds no archive in it")
     end = max(0, os.fstat(file.fileno()).st_size - len(_BOOTCONFIG))
     if child.returncode and os.pread(file.fileno(), len(_BOOTCONFIG), end) != _BOOTCONFIG:
         raise BadImage(f"{program} cannot read all of it")  # a later archive may replace any file
 
 
-def _archives(stream: IO[bytes], found: _Found) -> bytes:
+def _read_archives(stream: IO[bytes], found: _Extraction) -> bytes:
     """Read archives up to the end, or up to something else. Returns the first bytes of that."""
     is_whole = True
     while head := stream.read(4):
@@ -102,11 +104,11 @@ def _archives(stream: IO[bytes], found: _Found) -> bytes:
         if not _HEADER.fullmatch(head):
             break
         mode, size, name_size = (int(head[at : at + 8], 16) for at in (14, 54, 94))
-        name = _take(stream, name_size + -(110 + name_size) % 4, keep=True).partition(b"\0")[0]
+        name = _read_exactly(stream, name_size + -(110 + name_size) % 4, keep=True).partition(b"\0")[0]
         path = os.fsdecode(name).removeprefix("./").lstrip("/")
         is_wanted = not stat.S_ISDIR(mode) and bool(found.wanted.fullmatch(path))
-        data = _take(stream, size + -size % 4, keep=is_wanted)[:size]
-        if is_wanted or found.only_named.fullmatch(path):
+        data = _read_exactly(stream, size + -size % 4, keep=is_wanted)[:size]
+        if is_wanted or found.name_only.fullmatch(path):
             found.files[path] = data if stat.S_ISREG(mode) else b""
         is_whole = name == b"TRAILER!!!"
     if not is_whole:
@@ -114,9 +116,9 @@ def _archives(stream: IO[bytes], found: _Found) -> bytes:
     return head
 
 
-def _take(stream: IO[bytes], size: int, *, keep: bool) -> bytes:
-    if keep and size > _MOST_BYTES:
-        raise BadImage(f"it has a name or a setting of more than {_MOST_BYTES >> 20} MiB")
+def _read_exactly(stream: IO[bytes], size: int, *, keep: bool) -> bytes:
+    if keep and size > _MAX_BYTES:
+        raise BadImage(f"it has a name or a setting of more than {_MAX_BYTES >> 20} MiB")
     data = b""
     while size:
         if not (chunk := stream.read(min(size, _CHUNK))):

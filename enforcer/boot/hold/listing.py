@@ -18,13 +18,13 @@ _HEAD = "# The hold of mount-enforcer. enforcerd rewrites this file.\n"
 _VARIABLE = re.compile(r"^(\w+)=((?:'[^']*'|\"'\"|[^\s'\"\\])*)$", re.MULTILINE)
 
 
-class Verdict(StrEnum):
+class HoldVerdict(StrEnum):
     HOLD = "hold"  # nothing starts on it, and systemd sees it only once the gate is in force
     HIDE = "hide"  # a disk of a group with exempt volumes: only those start
     FREE = "free"
 
 
-class Place(NamedTuple):
+class DeviceKeys(NamedTuple):
     """The keys of a device: ``ID/PARTITION/TRANSPORT`` of its disk, and the UUID that blkid finds on it."""
 
     disk: str = ""
@@ -32,7 +32,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Listing:
+class HoldList:
     """The variables of the file. The UUIDs of LVM have their dashes."""
 
     rules: tuple[str, ...] = ()  # ``VERDICT:PATTERN``, for a disk's key, ``uuid/UUID`` or ``lvm/UUID``
@@ -46,19 +46,24 @@ class Listing:
     private: tuple[str, ...] = ()  # the UUIDs on local disks, which start also on such a disk, as after a replacement
 
     def text(self) -> str:
-        apart = {name: "\n" if name == "rules" else " " for name in asdict(self)}
-        return _HEAD + "".join(f"{name}={shlex.quote(by.join(getattr(self, name)))}\n" for name, by in apart.items())
+        separators = {name: "\n" if name == "rules" else " " for name in asdict(self)}
+        return _HEAD + "".join(
+            f"{name}={shlex.quote(by.join(getattr(self, name)))}\n" for name, by in separators.items()
+        )
 
-    def verdict(self, place: Place) -> Verdict:
-        """Judge as the script does, except that it also holds an unknown stack on a disk without a key."""
+    def verdict(self, place: DeviceKeys) -> HoldVerdict:
+        """Return the verdict that the script would give.
+
+        The script also holds an unknown stack on a disk without a key, which this does not.
+        """
         is_unseen = self.unseen and place.disk and place.uuid not in self.private
-        return self.by_rule(place) or (Verdict.HOLD if is_unseen else Verdict.FREE)
+        return self.by_rule(place) or (HoldVerdict.HOLD if is_unseen else HoldVerdict.FREE)
 
-    def by_rule(self, place: Place) -> Verdict | None:
+    def by_rule(self, place: DeviceKeys) -> HoldVerdict | None:
         """Return the verdict of the first rule that fits. The content comes before the disk."""
         for key in filter(None, (place.uuid and f"uuid/{place.uuid}", place.disk)):
             if (found := self._patterns.match(key)) and found.lastindex:
-                return Verdict(self.rules[found.lastindex - 1].partition(":")[0])
+                return HoldVerdict(self.rules[found.lastindex - 1].partition(":")[0])
         return None
 
     @cached_property
@@ -66,12 +71,12 @@ class Listing:
         return re.compile("|".join(f"({fnmatch.translate(rule.partition(':')[2])})" for rule in self.rules))
 
 
-def parse(text: str) -> Listing:
+def parse(text: str) -> HoldList:
     """Read a list of any version. All that is not understood is left out, and so holds nothing."""
     found = {name: tuple("".join(shlex.split(value)).split()) for name, value in _VARIABLE.findall(text)}
-    verdicts = tuple(f"{verdict}:" for verdict in Verdict)
+    verdicts = tuple(f"{verdict}:" for verdict in HoldVerdict)
     found["rules"] = tuple(rule for rule in found.get("rules", ()) if rule.startswith(verdicts))
-    return Listing(**{name: found.get(name, ()) for name in asdict(Listing())})
+    return HoldList(**{name: found.get(name, ()) for name in asdict(HoldList())})
 
 
 def pattern(text: str) -> str:

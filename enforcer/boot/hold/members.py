@@ -15,34 +15,37 @@ from enforcer.model.disks.pools import PoolKind
 from enforcer.model.disks.resource import Device
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import label, metadata
-from enforcer.storage.lvm.metadata import BadMetadata, Group, Volume
+from enforcer.storage.lvm.metadata import BadMetadata, Volume, VolumeGroupMetadata
 from enforcer.storage.marks import lvm_settings
-from enforcer.storage.marks.marks import Damaged, Read
-from enforcer.storage.paths import readable
+from enforcer.storage.marks.marks import DamagedMark, Read
+from enforcer.storage.paths import open_live
 from enforcer.storage.pools.labels import parse_label
 
 _BCACHE_AT = 4096 + 24  # the magic number in struct cache_sb, drivers/md/bcache/bcache_ondisk.h. The UUID follows.
 _BCACHE_MAGIC = bytes.fromhex("c68573f64e1a45ca8265f57f48ba6d81")
-_MOST_BYTES = 16 << 20  # of a group's text
+_MAX_BYTES = 16 << 20  # of a group's text
 
 
-class Kind(StrEnum):
-    """The values are blkid's types."""
+class MemberKind(StrEnum):
+    """The kind of stack that a device belongs to.
+
+    The values are blkid's types.
+    """
 
     MD = "linux_raid_member"
     LVM = "LVM2_member"
     BCACHE = "bcache"
 
 
-class Metadata:
+class MemberMetadata:
     """One state of a volume group. Raises BadMetadata."""
 
     def __init__(self, text: bytes) -> None:
         self._text = text
-        self.group: Group = metadata.parse(text)
+        self.group: VolumeGroupMetadata = metadata.parse(text)
 
     def is_plain(self, volume: Volume) -> bool:
-        """Tell whether the activation of a volume writes nothing."""
+        """Return True if the activation of a volume writes nothing."""
         return volume.kind == "striped" and not volume.made_of and volume.name not in self.group.in_snapshots
 
     def words(self, key: str, volume: Volume | None = None) -> set[str]:
@@ -54,44 +57,47 @@ class Metadata:
     def _values(self) -> dict[str, lvm_settings.Value | None]:
         try:
             return lvm_settings.parse(self._text.decode("latin-1"))
-        except lvm_settings.UnclearSettings:
+        except lvm_settings.LvmSettingsError:
             return {}
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class StackMember:
     """The label of one device. ``uuid`` is as blkid prints it: that of the array for md, else that of the member."""
 
-    kind: Kind
+    kind: MemberKind
     uuid: str
     name: str = ""
-    metadata: Metadata | None = None
-    slot: label.Slot | None = field(default=None, compare=False)
+    metadata: MemberMetadata | None = None
+    slot: label.MetadataSlot | None = field(default=None, compare=False)
 
 
-def read(disks: DiskAccess, device: Device, before: Member | None) -> Member | None:
-    """Read a device's label, and its group's text if that has changed. Not for the loop. Raises OSError."""
-    with readable(disks, device.dev, os.O_RDONLY | os.O_DIRECT) as disk:
+def read(disks: DiskAccess, device: Device, before: StackMember | None) -> StackMember | None:
+    """Read a device's label, and its group's metadata if that has changed.
+
+    Do not call it on the event loop. Raises OSError.
+    """
+    with open_live(disks, device.dev, os.O_RDONLY | os.O_DIRECT) as disk:
         for array in sorted(parse_label(disk.read, device.size_bytes, PoolKind.MD).pools):
-            return Member(Kind.MD, str(uuid.UUID(array.id)) if len(array.id) == 32 else array.id, array.name)
+            return StackMember(MemberKind.MD, str(uuid.UUID(array.id)) if len(array.id) == 32 else array.id, array.name)
         if (block := disk.read(_BCACHE_AT, 32)).startswith(_BCACHE_MAGIC):
-            return Member(Kind.BCACHE, str(uuid.UUID(bytes=block[16:].ljust(16))))
-        return _physical_volume(disk.read, before)
+            return StackMember(MemberKind.BCACHE, str(uuid.UUID(bytes=block[16:].ljust(16))))
+        return _read_physical_volume(disk.read, before)
 
 
-def _physical_volume(read: Read, before: Member | None) -> Member | None:
+def _read_physical_volume(read: Read, before: StackMember | None) -> StackMember | None:
     head = read(0, label.HEAD_BYTES)
     if not (own := label.volume_uuid(head)):
         return None
     before = before if before and before.uuid == dashed(own) else None
-    with contextlib.suppress(Damaged, BadMetadata):  # another node may just be writing
-        slots = (slot for area in label.areas(head) or () for slot in label.slots(*area, read)[:1])
+    with contextlib.suppress(DamagedMark, BadMetadata):  # another node may just be writing
+        slots = (slot for area in label.metadata_areas(head) or () for slot in label.read_slots(*area, read)[:1])
         if (slot := next(slots, None)) is None:
-            return Member(Kind.LVM, dashed(own))
+            return StackMember(MemberKind.LVM, dashed(own))
         if before is None or before.slot != slot:
-            found = _metadata(slot.text(read, _MOST_BYTES))
-            return Member(Kind.LVM, dashed(own), found.group.name, found, slot)
-    return before or Member(Kind.LVM, dashed(own))
+            found = _metadata(slot.read_text(read, _MAX_BYTES))
+            return StackMember(MemberKind.LVM, dashed(own), found.group.name, found, slot)
+    return before or StackMember(MemberKind.LVM, dashed(own))
 
 
-_metadata = lru_cache(maxsize=4)(Metadata)  # all disks of a group have the same text
+_metadata = lru_cache(maxsize=4)(MemberMetadata)  # all disks of a group have the same text

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One look at the node for the hold: which devices are enforced or exempt, and which stacks lie on them."""
+"""A snapshot of the node for the hold: enforced and exempt devices, and the stacks on them."""
 
 from __future__ import annotations
 
@@ -11,36 +11,36 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.boot.fstab.check import Finder
-from enforcer.boot.fstab.layers import Layer
+from enforcer.boot.fstab.check import DeviceFinder
+from enforcer.boot.fstab.layers import HeldLayer
 from enforcer.boot.hold import listing, udev
-from enforcer.boot.hold.listing import LIST, Place, Verdict, dashed
-from enforcer.boot.hold.members import Kind, Member, Metadata
-from enforcer.linux.distribution import text_of
+from enforcer.boot.hold.listing import LIST, DeviceKeys, HoldVerdict, dashed
+from enforcer.boot.hold.members import MemberKind, MemberMetadata, StackMember
+from enforcer.linux.distribution import read_text_or_empty
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.findings import some
-from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.model.findings import format_names
+from enforcer.policy.engine import DeviceGuard, PolicyFacts, decide_guard
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.storage import sysfs
 from enforcer.storage.identity import names
 from enforcer.storage.lvm.metadata import Volume
 
 
-class Seen(NamedTuple):
+class SurveyedDevice(NamedTuple):
     """A device, and what the cluster knows of it."""
 
     device: Device
-    facts: Facts
+    facts: PolicyFacts
 
 
 @dataclass(frozen=True, slots=True)
-class Stack:
+class EnforcedStack:
     """An md array, a member of bcache or a volume group, of which something is enforced."""
 
-    kind: Kind
+    kind: MemberKind
     name: str
-    members: Mapping[DevNum, Member]
-    metadata: Metadata | None = None
+    members: Mapping[DevNum, StackMember]
+    metadata: MemberMetadata | None = None
     enforced: tuple[Volume, ...] = ()
     exempt: tuple[Volume, ...] = ()  # all other visible volumes
 
@@ -50,30 +50,36 @@ class Stack:
         return [each for each in self.enforced if self.metadata and not self.metadata.is_plain(each)]
 
     def describe(self, volumes: Iterable[Volume] = ()) -> str:
-        if self.kind is not Kind.LVM:
-            return f"the {'md array' if self.kind is Kind.MD else 'bcache member'} {self.name}"
-        return some([f"{self.name}/{each.name}" for each in volumes])
+        if self.kind is not MemberKind.LVM:
+            return f"the {'md array' if self.kind is MemberKind.MD else 'bcache member'} {self.name}"
+        return format_names([f"{self.name}/{each.name}" for each in volumes])
 
 
-class Survey:
-    """It reads sysfs and udev's records, and no disk. Not for the loop."""
+class HoldSurvey:
+    """The node's devices and stacks as the hold sees them.
+
+    It reads sysfs and udev's records, and no disk. Do not call it on the event loop.
+    """
 
     def __init__(
         self,
         root: Path,
         policy: Policy,
-        devices: Mapping[DevNum, Seen],
+        devices: Mapping[DevNum, SurveyedDevice],
         own_paths: Iterable[str],
         *,
         with_audit: bool = False,
-        unheld: Collection[Layer] = (),
+        unheld: Collection[HeldLayer] = (),
     ) -> None:
-        """``own_paths``: devices that the system needs. ``with_audit`` takes mode audit for enforce."""
+        """Classify the devices.
+
+        ``own_paths`` are devices that the system needs. ``with_audit`` treats mode audit as enforce.
+        """
         # The daemon may not have heard yet that a device has gone. It would replace what is remembered of it.
         devices = {dev: each for dev, each in devices.items() if os.access(sysfs.link_of(root, dev), os.F_OK)}
         self.root, self.policy, self.devices = root, policy, devices
         self._with_audit, self.unheld = with_audit, unheld
-        self.finder = Finder(root, [each.device for each in devices.values()])
+        self.finder = DeviceFinder(root, [each.device for each in devices.values()])
         self.own_paths = [*own_paths]
         named = {path: found for path in self.own_paths if (found := self.finder.find(path))}
         # No line means a member of a stack, but a name such as sda1 may lead to one in this boot.
@@ -82,19 +88,19 @@ class Survey:
         self.own |= {_off_key(rule, array): array for array in self.arrays if (rule := self._off_rule(array))}
         self.exempt = {dev for dev, each in devices.items() if each.device.system}
         self.exempt.update(dev for device in self.own.values() for dev in (device.dev, *device.below))
-        self.members: dict[DevNum, Member] = {}  # the caller reads the labels of ``to_read``
+        self.members: dict[DevNum, StackMember] = {}  # the caller reads the labels of ``devices_to_read``
         self.unread: set[DevNum] = set()
 
-    def sparing(self, paths: Iterable[str], layers: Collection[Layer]) -> Survey:
-        """Return the same look, in which these devices and layers are exempt too."""
+    def with_exempt(self, paths: Iterable[str], layers: Collection[HeldLayer]) -> HoldSurvey:
+        """Return a copy in which these devices and layers are exempt too."""
         own = (*self.own_paths, *paths)
-        other = Survey(self.root, self.policy, self.devices, own, unheld=layers)
+        other = HoldSurvey(self.root, self.policy, self.devices, own, unheld=layers)
         other.members = {dev: member for dev, member in self.members.items() if dev in other.devices}
         other.unread = self.unread
         return other
 
     def still_needs(self, key: str) -> bool:
-        """Tell whether a key of an earlier ``own`` still counts, although its device may be absent."""
+        """Return True if a key of an earlier ``own`` still counts, although its device may be absent."""
         if not key.startswith("off:"):
             return key in self.own_paths
         name = key.split(":")[1]
@@ -105,20 +111,24 @@ class Survey:
         """Name the rule in mode off that fits an md array, or the whole group on it. Some volumes may be down."""
         above = [each for each in self.devices.values() if array.dev in each.device.below]
         groups = [
-            Seen(replace(device, aliases=tuple(name for name in device.aliases if name.startswith("vg:"))), facts)
+            SurveyedDevice(
+                replace(device, aliases=tuple(name for name in device.aliases if name.startswith("vg:"))), facts
+            )
             for device, facts in above
         ]
         for group in ([self.devices[array.dev]], above + groups):
-            rules = [None if (x := guards(self.policy, *each)).guarded else self.policy.rule(x.rule) for each in group]
+            rules = [
+                None if (x := decide_guard(self.policy, *each)).guarded else self.policy.rule(x.rule) for each in group
+            ]
             if rules and all(rule and rule.mode is RuleMode.OFF for rule in rules):
                 return rules[0].id if rules[0] else ""
         return ""
 
-    def enforces(self, device: Device, facts: Facts) -> bool:
-        """Tell whether the policy would enforce on a device if it were not the system's."""
-        return self._is_enforced(guards(self.policy, replace(device, system=""), facts))
+    def enforces(self, device: Device, facts: PolicyFacts) -> bool:
+        """Return True if the policy would enforce on a device if it were not the system's."""
+        return self._is_enforced(decide_guard(self.policy, replace(device, system=""), facts))
 
-    def _is_enforced(self, guarding: Guarding) -> bool:
+    def _is_enforced(self, guarding: DeviceGuard) -> bool:
         return guarding.guarded and (self._with_audit or not guarding.audit) and guarding.default != "unknown"
 
     @cached_property
@@ -136,8 +146,8 @@ class Survey:
     def keys(self) -> dict[DevNum, str]:
         return {device.dev: udev.disk_key(self.root, device.dev) for device in self.on_disks}
 
-    def place(self, dev: DevNum) -> Place:
-        return Place(self.keys.get(dev, ""), member.uuid if (member := self.members.get(dev)) else "")
+    def device_keys(self, dev: DevNum) -> DeviceKeys:
+        return DeviceKeys(self.keys.get(dev, ""), member.uuid if (member := self.members.get(dev)) else "")
 
     def dm_uuid(self, dev: DevNum) -> str:
         try:
@@ -154,45 +164,53 @@ class Survey:
     def own_volumes(self) -> set[names.LvmUuid]:
         return {found for dev in self.exempt if dev in self.devices and (found := self.volume(dev))}
 
-    def to_read(self) -> list[Device]:
+    def devices_to_read(self) -> list[Device]:
         """List the devices whose labels matter. Others are left alone, so that a local disk may sleep."""
         below_own = (self.devices[dev].device for dev in sorted(self.exempt & self.devices.keys()))
         stacked = [each for each in below_own if each.start is None and udev.holds_volumes(self.root, each.dev)]
-        audit_too = Survey(self.root, self.policy, {}, (), with_audit=True)
+        audit_too = HoldSurvey(self.root, self.policy, {}, (), with_audit=True)
         guarded = {dev for dev, each in self.devices.items() if each.facts.seen_by or audit_too.enforces(*each)}
         guarded.update(lower for dev in tuple(guarded) for lower in self.devices[dev].device.below)
-        listed = listing.parse(text_of(self.root / LIST))
+        listed = listing.parse(read_text_or_empty(self.root / LIST))
 
         def is_listed(dev: DevNum) -> bool:
-            """A rule for volumes fits no device while they are down, and the other nodes may be down too."""
-            uuid = udev.record(self.root, dev).properties.get("ID_FS_UUID_ENC", "") if listed.rules else ""
-            return listed.verdict(Place(uuid=uuid)) is not Verdict.FREE
+            """Return True if the list holds the UUID on a device.
+
+            A rule for volumes fits no device while they are down, and the other nodes may be down too.
+            """
+            uuid = udev.read_record(self.root, dev).properties.get("ID_FS_UUID_ENC", "") if listed.rules else ""
+            return listed.verdict(DeviceKeys(uuid=uuid)) is not HoldVerdict.FREE
 
         return [each for each in (*self.on_disks, *stacked) if each.dev in guarded or is_listed(each.dev)]
 
-    def members_on_volumes(self) -> dict[DevNum, Member]:
-        """Ask udev for these, because an open of a volume would make its deactivation fail."""
+    def members_on_volumes(self) -> dict[DevNum, StackMember]:
+        """Return the members of stacks that are logical volumes, from udev's records.
+
+        An open of a volume would make its deactivation fail.
+        """
         found = {}
         for dev in filter(self.volume, self.devices):
-            told = udev.record(self.root, dev).properties
-            if told.get("ID_FS_TYPE") in (Kind.MD, Kind.BCACHE):
-                name = told.get("ID_FS_LABEL", "").rpartition(":")[2]
-                found[dev] = Member(Kind(told["ID_FS_TYPE"]), told.get("ID_FS_UUID_ENC", ""), name)
+            properties = udev.read_record(self.root, dev).properties
+            if properties.get("ID_FS_TYPE") in (MemberKind.MD, MemberKind.BCACHE):
+                name = properties.get("ID_FS_LABEL", "").rpartition(":")[2]
+                found[dev] = StackMember(
+                    MemberKind(properties["ID_FS_TYPE"]), properties.get("ID_FS_UUID_ENC", ""), name
+                )
         return found
 
     @cached_property
-    def stacks(self) -> list[Stack]:
-        together: dict[str, dict[DevNum, Member]] = {}
+    def stacks(self) -> list[EnforcedStack]:
+        together: dict[str, dict[DevNum, StackMember]] = {}
         for dev, member in sorted(self.members.items()):
             together.setdefault(member.metadata.group.uuid if member.metadata else member.uuid, {})[dev] = member
         return sorted(filter(None, map(self._stack, together.values())), key=lambda stack: (stack.kind, stack.name))
 
-    def _stack(self, members: dict[DevNum, Member]) -> Stack | None:
+    def _stack(self, members: dict[DevNum, StackMember]) -> EnforcedStack | None:
         first = next(iter(members.values()))
         enforced = [dev for dev in members if self.enforces(*self.devices[dev])]
-        if first.kind is not Kind.LVM:
+        if first.kind is not MemberKind.LVM:
             is_held = enforced and self.exempt.isdisjoint(members) and all(x.uuid != first.uuid for x in self.unheld)
-            return Stack(first.kind, first.name or first.uuid, members) if is_held else None
+            return EnforcedStack(first.kind, first.name or first.uuid, members) if is_held else None
         states = [each.metadata for each in members.values() if each.metadata]
         if not states:
             return None
@@ -204,7 +222,7 @@ class Survey:
         own.update(part.uuid for uuid in own & group.by_uuid.keys() for part in group.parts(group.by_uuid[uuid]))
         held, exempt = list[Volume](), list[Volume]()
         for volume in (each for each in group.volumes.values() if each.visible):
-            guarding = guards(self.policy, as_device(disk.device, group.name, volume), disk.facts)
+            guarding = decide_guard(self.policy, as_device(disk.device, group.name, volume), disk.facts)
             is_held = self._is_enforced(guarding) or (bool(enforced) and not guarding.rule)
             (held if is_held and volume.uuid not in own else exempt).append(volume)
         parts = {part.uuid for volume in held for part in group.parts(volume) if part.kind.endswith("pool")} - own
@@ -212,7 +230,7 @@ class Survey:
         exempt = [volume for volume in exempt if volume.uuid not in parts]
         if not (held or enforced):
             return None
-        return Stack(Kind.LVM, group.name, members, newest, tuple(held), tuple(exempt))
+        return EnforcedStack(MemberKind.LVM, group.name, members, newest, tuple(held), tuple(exempt))
 
 
 def _off_key(rule: str, array: Device) -> str:
@@ -223,5 +241,5 @@ def as_device(disk: Device, group: str, volume: Volume) -> Device:
     """Describe a volume as the rules would see it if it were active."""
     resources = tuple(ResourceId(each.lun, (*each.path, f"lv-{volume.uuid}")) for each in disk.resources)
     name = "-".join(each.replace("-", "--") for each in (group, volume.name))
-    aliases = (*map(str, resources), *names.of_map(name, f"LVM-{volume.uuid:0>64}"))
+    aliases = (*map(str, resources), *names.map_aliases(name, f"LVM-{volume.uuid:0>64}"))
     return replace(disk, resources=resources, aliases=aliases, system="", carrier=False)

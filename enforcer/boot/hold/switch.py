@@ -12,8 +12,8 @@ from pathlib import Path
 
 from enforcer.boot.fstab import layers
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.listing import LIST, Listing
-from enforcer.linux.distribution import text_of
+from enforcer.boot.hold.listing import LIST, HoldList
+from enforcer.linux.distribution import read_text_or_empty
 from enforcer.linux.files import atomic_file
 
 DECLINED = "etc/udev/enforcer-hold.off"
@@ -37,13 +37,13 @@ def is_on(root: Path) -> bool:
     return (root / LIST).exists()
 
 
-def write(root: Path, listing: Listing, memory: Mapping[str, object], *, turn_on: bool = False) -> bool:
+def write(root: Path, listing: HoldList, memory: Mapping[str, object], *, turn_on: bool = False) -> bool:
     """Replace the files that differ if the hold is on, and return whether it is. A declined hold stays off."""
     with _locked(root):
         if is_on(root) or (turn_on and not is_declined(root)):
             texts = {layers.FILE: json.dumps({"schema": 1, **memory}, indent=1) + "\n", LIST: listing.text()}
             for name, text in texts.items():
-                if text_of(root / name) != text:
+                if read_text_or_empty(root / name) != text:
                     atomic_file.write(root / name, text, mode=0o644, durable=True)
         return is_on(root)
 
@@ -55,7 +55,7 @@ def turn_off(root: Path) -> bool:
     with _locked(root):
         for name in (LIST, layers.FILE):
             (root / name).unlink(missing_ok=True)
-    if udev.runs(root):
+    if udev.is_running(root):
         udev.release(root)
     return True
 

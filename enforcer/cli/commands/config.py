@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer config check [FILE]``: read the settings as the daemons would, and start nothing."""
+"""The command ``config check [FILE]``: read the settings as the daemons would, and start nothing."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ def run(options: Namespace, output: Output) -> int:
     except LocatedErrors as error:
         lines = [str(problem) for problem in error.problems]
         problems = [*map(asdict, error.problems)]
-    warnings = membership.in_force(found).warnings if found else ()
+    warnings = membership.apply_membership(found).warnings if found else ()
     lines += [f"warning: {each}" for each in warnings]
     if options.json:
-        told = found.as_dict() if found else {}
-        said = {"errors": problems, "warnings": [*map(asdict, warnings)]}
-        output.json({"schema": 1, "ok": not problems, **said, "settings": told})
+        values = found.as_dict() if found else {}
+        messages = {"errors": problems, "warnings": [*map(asdict, warnings)]}
+        output.json({"schema": 1, "ok": not problems, **messages, "settings": values})
         return Exit.NOT_CONFIGURED if problems else Exit.OK
     for line in lines:
         output.line(for_terminal(line, 2048))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer doctor``: whether this machine has what enforcement stands on, and what to do."""
+"""The command ``doctor``: check the prerequisites of enforcement, and show the remedies."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from dataclasses import asdict, replace
 
 from enforcer.cli.doctor import disk_checks, node_checks
 from enforcer.cli.views import finding_lines
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.health import answers
 from enforcer.model.findings import Finding
 from enforcer.util.errors import EnforcerError, Exit, Hint, PrerequisiteMissing
 
 _SEE_TABLE = "fix what the table names"
-_SENT_HERE = ("store-unreachable", "protection-gap")  # the codes whose remedy is this command
+_DOCTOR_CODES = ("store-unreachable", "protection-gap")  # the codes whose remedy is this command
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -29,16 +29,18 @@ def run(options: Namespace, output: Output) -> int:
     found = list(check())
     found += trial.check(found)
     ok = all(item.ok for item in found)
-    checks = [node_checks.Check("protection", True, gap, trial.GAP_REMEDY) for gap in trial.gaps(found)]
-    checks += node_checks.check(options.config, Client(options.socket))
+    checks = [
+        node_checks.DoctorCheck("protection", True, gap, trial.GAP_REMEDY) for gap in trial.protection_gaps(found)
+    ]
+    checks += node_checks.check(options.config, ControlClient(options.socket))
     checks += disk_checks.check(options.config, options.socket)
     wrong = [each for each in checks if not each.ok]
-    findings = _findings(Client(options.socket))
+    findings = _findings(ControlClient(options.socket))
     if options.json:
         keys = ("name", "ok", "sentence", "remedy", "commands")
         items = [{key: getattr(item, key) for key in keys} for item in found]
-        told = {"checks": [*map(asdict, checks)], "findings": [each.as_json() for each in findings]}
-        output.json({"schema": 1, "ok": ok, "prerequisites": items, **told})
+        details = {"checks": [*map(asdict, checks)], "findings": [each.as_json() for each in findings]}
+        output.json({"schema": 1, "ok": ok, "prerequisites": items, **details})
     else:
         from enforcer.cli.views import render
 
@@ -50,10 +52,15 @@ def run(options: Namespace, output: Output) -> int:
             if not item.ok and item.remedy:
                 output.draw(render.cell(f"! {item.name}: {item.remedy}", "bold yellow"))
                 if item.commands:  # not drawn, because a folded command cannot be pasted
-                    output.line("\n    ".join(("  The commands for it, as root:", *item.commands)), at_once=True)
-        remedies = dict.fromkeys(f"! {each.name}: {_here(each.remedy)}" for each in checks if each.remedy)
+                    output.line("\n    ".join(("  The commands for it, as root:", *item.commands)), flush=True)
+        remedies = dict.fromkeys(f"! {each.name}: {_local_remedy(each.remedy)}" for each in checks if each.remedy)
         output.draw(*(render.cell(each, "bold yellow") for each in remedies))
-        output.draw(*(render.cell(said, style, 4096) for said, style in finding_lines.lines(_beside(checks, findings))))
+        output.draw(
+            *(
+                render.cell(message, style, 4096)
+                for message, style in finding_lines.lines(_findings_not_in_table(checks, findings))
+            )
+        )
         but = f", once you have fixed the {' and the '.join(each.name for each in wrong)}" if wrong else ""
         output.line(f"this machine can enforce{but}" if ok else "this machine cannot enforce")
     if not ok:
@@ -61,7 +68,7 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.NOT_CONFIGURED if wrong and options.strict else Exit.OK
 
 
-def _findings(client: Client) -> list[Finding]:
+def _findings(client: ControlClient) -> list[Finding]:
     """Ask the daemon. This command is also for a node where none runs yet."""
     try:
         return answers.findings(client.ask("status"))
@@ -69,16 +76,16 @@ def _findings(client: Client) -> list[Finding]:
         return []
 
 
-def _beside(checks: list[node_checks.Check], findings: list[Finding]) -> list[Finding]:
+def _findings_not_in_table(checks: list[node_checks.DoctorCheck], findings: list[Finding]) -> list[Finding]:
     """Leave out the findings that the table has."""
     shown = {each.sentence for each in checks}
     left = (each for each in findings if each.message not in shown)
-    return [replace(each, remedy=_SEE_TABLE) if each.code in _SENT_HERE else each for each in left]
+    return [replace(each, remedy=_SEE_TABLE) if each.code in _DOCTOR_CODES else each for each in left]
 
 
-def _here(remedy: str) -> str:
+def _local_remedy(remedy: str) -> str:
     return _SEE_TABLE if remedy is Hint.DOCTOR else remedy
 
 
-def _verdict(check: node_checks.Check) -> str:
+def _verdict(check: node_checks.DoctorCheck) -> str:
     return "WRONG" if not check.ok else "WARNING" if check.remedy else "ok"

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer drain``: unmount what is guarded, stop its volumes and pools, and wait until its leases are given back.
+"""The command ``drain``: unmount guarded disks, stop their stacks, and wait for the release.
 
-enforcer-drain.service runs it at shutdown, while network and keeper are still there: systemd itself unmounts what
-nobody wrote into fstab only after them, when the store cannot be told any more. Services that use the filesystems are
-being stopped at the same time, so a busy one is tried again until the time is over.
+enforcer-drain.service runs it at shutdown, while network and keeper are still there. systemd itself unmounts what is
+not in fstab only after them, when the store cannot be reached any more. Services that use the filesystems are being
+stopped at the same time, so a busy one is retried until the timeout.
 
-umount(8) and swapoff(8) run as processes of their own: one that waits for a dead disk holds up nothing else.
+umount(8) and swapoff(8) run as processes of their own: one that waits for a dead disk blocks nothing else.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from pathlib import Path
 from shutil import which
 
 from enforcer.cli import kubelet_loops
-from enforcer.frontend.advice import left_reservation
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.advice import describe_left_reservation
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.linux import mountinfo
 from enforcer.model.disks.resource import ResourceId
@@ -33,13 +33,13 @@ from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 POLL_S = 0.3
-TRY_S = 1.0  # how long one umount is waited for before others have their turn
-_GIVE_UP_S = 20.0  # the daemon waits 15 s for the storage
+ATTEMPT_WAIT_S = 1.0  # how long one umount is waited for before others have their turn
+_RESERVATIONS_TIMEOUT_S = 20.0  # the daemon waits 15 s for the storage
 _ROOT = Path("/")
 
 #: Filesystems on disks whose superblock has a number of its own. The source of others may be a path that a user has
 #: chosen, and that leads through a file server of his that does not answer.
-WITHOUT_NUMBER = ("btrfs", "bcachefs")
+ANONYMOUS_DEV_FSTYPES = ("btrfs", "bcachefs")
 #: A path that only root can have made. The program behind a FUSE mount names its own source.
 _IN_DEV = re.compile(r"/dev/(?!(?:shm|mqueue|hugepages|fd|stdin|stdout|stderr)/)[^/.][^/]*(?:/[^/.][^/]*)*")
 
@@ -49,39 +49,44 @@ Command = tuple[str, ...]
 def run(options: Namespace, output: Output) -> int:
     if not options.wait >= 0:
         raise UsageError("--wait takes seconds, 0 or more", hint="enforcer drain --wait 30")
-    client, end = Client(options.socket), time.monotonic() + options.wait
+    client, end = ControlClient(options.socket), time.monotonic() + options.wait
     running: dict[Command, subprocess.Popen[bytes]] = {}
-    why: dict[Command, str] = {}
+    failures: dict[Command, str] = {}
     while True:
         data = client.ask("who")
-        left, trouble = held(data), text(data, "trouble", 1024)
-        if not left and not trouble:
+        left, store_error = held_resources(data), text(data, "trouble", 1024)
+        if not left and not store_error:
             break
         if time.monotonic() >= end:
             break
-        _end_leases_of_names(data, Client(options.socket, timeout=TRY_S))
-        unmounts = list(commands(data))[::-1]
-        detaches = _loop_detaches(data, in_grace=time.monotonic() < end - options.wait / 2)
-        for command in (*detaches, *(unmounts or [*deactivations(data), *_pool_stops(data)])):
-            _advance(command, running, why)
+        _release_named_leases(data, ControlClient(options.socket, timeout=ATTEMPT_WAIT_S))
+        unmounts = list(unmount_commands(data))[::-1]
+        detaches = _loop_detach_commands(data, in_grace=time.monotonic() < end - options.wait / 2)
+        for command in (*detaches, *(unmounts or [*deactivate_commands(data), *_pool_stop_commands(data)])):
+            _poll_command(command, running, failures)
         time.sleep(POLL_S)
-    said = list(dict.fromkeys(why.values()))
-    reserved, unknown = _give_up_reservations(options.socket)
-    if not left and not trouble and _is_shutting_down():
+    messages = list(dict.fromkeys(failures.values()))
+    reserved, unknown = _release_reservations(options.socket)
+    if not left and not store_error and _is_shutting_down():
         with contextlib.suppress(EnforcerError):  # then the other nodes only warn of a silent node
             client.ask("shutdown-notice")
     if options.json:
-        told = {"left": left, "trouble": trouble, "why": said, "reservations_left": None if unknown else reserved}
-        output.json({"schema": 1, "ok": not left and not trouble, **told})
-        return Exit.FAILURE if left or trouble else Exit.OK
+        result = {
+            "left": left,
+            "trouble": store_error,
+            "why": messages,
+            "reservations_left": None if unknown else reserved,
+        }
+        output.json({"schema": 1, "ok": not left and not store_error, **result})
+        return Exit.FAILURE if left or store_error else Exit.OK
     for each in reserved:
-        output.advise(left_reservation(each))
+        output.advise(describe_left_reservation(each))
     if unknown:
         output.line(f"cannot check for remaining reservations: {for_terminal(unknown, 1024)}")
-    if trouble:
-        raise EnforcerError(f"cannot check for remaining leases: {trouble}", hint="enforcer status")
+    if store_error:
+        raise EnforcerError(f"cannot check for remaining leases: {store_error}", hint="enforcer status")
     if left:
-        causes = "; ".join(said)
+        causes = "; ".join(messages)
         raise EnforcerError(
             f"not released within {options.wait:g} s: {', '.join(left)}{f' ({causes})' if causes else ''}",
             hint="enforcer uses DEVICE shows who uses it; end that use, or a shutdown may leave its lease stranded",
@@ -90,21 +95,21 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _give_up_reservations(socket: Path | str) -> tuple[list[Mapping[str, object]], str]:
+def _release_reservations(socket: Path | str) -> tuple[list[Mapping[str, object]], str]:
     """Return those that stay, or why that is not known."""
     try:
-        told = Client(socket, timeout=_GIVE_UP_S).ask("reservations-give-up")
+        answer = ControlClient(socket, timeout=_RESERVATIONS_TIMEOUT_S).ask("reservations-give-up")
     except EnforcerError as error:
         return [], str(error)
-    return list(mappings(told, "reservations_left")), ""
+    return list(mappings(answer, "reservations_left")), ""
 
 
-def held(data: Mapping[str, object]) -> list[str]:
-    """What this node holds: in the store under this boot, or in the kernel's table."""
-    return list(dict.fromkeys([*_leases(data), *(text(device, "name") for device in live(data))]))
+def held_resources(data: Mapping[str, object]) -> list[str]:
+    """List what this node holds: in the store under this boot, or in the kernel's table."""
+    return list(dict.fromkeys([*_own_leases(data), *(text(device, "name") for device in live_devices(data))]))
 
 
-def _leases(data: Mapping[str, object]) -> list[str]:
+def _own_leases(data: Mapping[str, object]) -> list[str]:
     me = (text(data, "node"), text(data, "boot_id"))
     return [
         text(lease, "resource")
@@ -113,53 +118,61 @@ def _leases(data: Mapping[str, object]) -> list[str]:
     ]
 
 
-def live(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
-    """Devices that are ours in the kernel's table, and those of readers."""
+def live_devices(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
+    """Yield the devices that are ours in the kernel's table, and those of readers."""
     devices = mappings(data, "devices")
     return (each for each in devices if text(each, "state") in ("live", "closing") or each.get("reader") is True)
 
 
-def _leased(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
-    """Yield the live devices, and those whose rule has gone. These keep their leases while they are in use."""
-    yield from live(data)
-    ours = set(_leases(data))
+def _leased_devices(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
+    """Yield the live devices, and those whose rule has gone.
+
+    These keep their leases while they are in use.
+    """
+    yield from live_devices(data)
+    ours = set(_own_leases(data))
     for device in mappings(data, "devices"):
         is_unguarded = text(device, "state") == "unguarded" and not text(device, "system")
         if is_unguarded and set() < set(texts(device, "resources")) <= ours:
             yield device
 
 
-def _end_leases_of_names(data: Mapping[str, object], client: Client) -> None:
-    """Those that are for no disk. First, because their commands may use a filesystem; enforcerd goes on with it."""
-    for lease in held(data):
+def _release_named_leases(data: Mapping[str, object], client: ControlClient) -> None:
+    """Ask enforcerd to release the named leases.
+
+    They come first, because their commands may use a filesystem. enforcerd finishes the release by itself.
+    """
+    for lease in held_resources(data):
         if name := name_of(ResourceId.parse(lease)):
             with contextlib.suppress(EnforcerError):
                 client.ask("lease-release", {"name": name})
 
 
-def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Command]:
+def unmount_commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Command]:
     """Yield the commands that end the uses of our devices in this mount namespace, oldest mount first."""
-    ours = {text(device, "dev") for device in _leased(data)}
+    ours = {text(device, "dev") for device in _leased_devices(data)}
     for name in map(os.fsdecode, mountinfo.swaps(root / "proc/swaps")):
-        if _number(name) in ours:
+        if _device_number(name) in ours:
             yield ("swapoff", name)
     for mount in mountinfo.read(root / "proc/self/mountinfo"):
         fstype, source = os.fsdecode(mount.fstype), os.fsdecode(mount.source)
         by_fuse = fstype.partition(".")[0] == "fuse" and _IN_DEV.fullmatch(source)  # such as fuse2fs
-        if mount.dev in ours or ((fstype in WITHOUT_NUMBER or by_fuse) and _number(source) in ours):
+        if mount.dev in ours or ((fstype in ANONYMOUS_DEV_FSTYPES or by_fuse) and _device_number(source) in ours):
             yield ("umount", "--no-canonicalize", os.fsdecode(mount.target))
 
 
-def _loop_detaches(data: Mapping[str, object], *, in_grace: bool) -> list[Command]:
-    """Only at shutdown: while the node runs on, its kubelet counts on these loop devices, and detaches them itself.
+def _loop_detach_commands(data: Mapping[str, object], *, in_grace: bool) -> list[Command]:
+    """List the commands that detach the kubelet's loop devices.
 
-    The kernel detaches one that somebody has open or mounted only after its last use (loop_clr_fd in loop.c).
-    A pod that has its disk open keeps the lease by itself. Any other may open it again for a last write, so it is
-    spared ``in_grace``. That ends after half the wait, or a container that ignores SIGTERM would strand the volume.
+    Only at shutdown: while the node runs on, its kubelet counts on these loop devices, and detaches them itself.
+
+    The kernel detaches one that somebody has open or mounted only after its last use (loop_clr_fd in loop.c). A pod
+    that has its disk open keeps the lease by itself. Any other may open it again for a last write, so it is spared
+    ``in_grace``. That ends after half the wait, or a container that ignores SIGTERM would strand the volume.
     """
-    ours = {text(device, "dev") for device in _leased(data)}
-    found = kubelet_loops.loops(_ROOT, only_of_ended_pods=in_grace)
-    loops = [loop for loop, file in found if _number(file) in ours]
+    ours = {text(device, "dev") for device in _leased_devices(data)}
+    found = kubelet_loops.find_loops(_ROOT, ended_pods_only=in_grace)
+    loops = [loop for loop, file in found if _device_number(file) in ours]
     return [("losetup", "--detach", loop) for loop in loops] if loops and _is_shutting_down() else []
 
 
@@ -169,46 +182,56 @@ def _is_shutting_down() -> bool:
     return False
 
 
-def deactivations(data: Mapping[str, object]) -> list[Command]:
-    """An active volume keeps the lease of its disks. LVM refuses to deactivate one that is open."""
-    names = (alias for device in _leased(data) if not text(device, "system") for alias in texts(device, "aliases"))
+def deactivate_commands(data: Mapping[str, object]) -> list[Command]:
+    """List the commands that deactivate our volumes.
+
+    An active volume keeps the lease of its disks. LVM refuses to deactivate one that is open.
+    """
+    names = (
+        alias for device in _leased_devices(data) if not text(device, "system") for alias in texts(device, "aliases")
+    )
     volumes = {name.removeprefix("lv:") for name in names if name.startswith("lv:")} if which("lvchange") else set()
     return [("lvchange", "--activate", "n", "--", *sorted(volumes))] if volumes else []
 
 
-def _pool_stops(data: Mapping[str, object]) -> Iterator[Command]:
-    """Stop the md arrays, and export the ZFS pools. A pool goes by its GUID, because an import may rename it."""
+def _pool_stop_commands(data: Mapping[str, object]) -> Iterator[Command]:
+    """Yield the commands that stop our md arrays and export our ZFS pools.
+
+    A pool is identified by its GUID, because an import may rename it.
+    """
     from enforcer.storage.pools.zfs import ImportedPools
 
-    for device in _leased(data) if which("mdadm") else ():
+    for device in _leased_devices(data) if which("mdadm") else ():
         if re.fullmatch(r"md\d+", text(device, "name")) and not text(device, "system"):
             yield ("mdadm", "--stop", f"/dev/{text(device, 'name')}")
-    ours = held(data)
+    ours = held_resources(data)
     with contextlib.suppress(OSError, ValueError):  # the lease stays then, and is named
-        for name, config in ImportedPools().all().items() if which("zpool") else ():
+        for name, config in ImportedPools().configs().items() if which("zpool") else ():
             if config.pool is not None and str(config.pool.resource) in ours:
                 yield ("zpool", "export", os.fsdecode(name))
 
 
-def _advance(command: Command, running: dict[Command, subprocess.Popen[bytes]], why: dict[Command, str]) -> None:
-    """Try once more what is not being tried just now."""
+def _poll_command(
+    command: Command, running: dict[Command, subprocess.Popen[bytes]], failures: dict[Command, str]
+) -> None:
+    """Start a command unless it runs already, wait briefly, and record why it has failed."""
     child = running.get(command)
     if child is None:
         child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         running[command] = child
     try:
-        said, _ = child.communicate(timeout=TRY_S)
+        output, _ = child.communicate(timeout=ATTEMPT_WAIT_S)
     except subprocess.TimeoutExpired:
-        why[command] = f"{' '.join(for_terminal(word) for word in command)} does not end"
+        failures[command] = f"{' '.join(for_terminal(word) for word in command)} does not end"
         return
     del running[command]
-    why.pop(command, None)
+    failures.pop(command, None)
     if child.returncode:
-        why[command] = for_terminal(said.decode(errors="surrogateescape").strip(), 512)
+        failures[command] = for_terminal(output.decode(errors="surrogateescape").strip(), 512)
 
 
-def _number(path: str) -> str:
-    """``8:1`` of a block device's node, or ""."""
+def _device_number(path: str) -> str:
+    """Return the number of a block device's node, such as ``8:1``, or ""."""
     try:
         found = Path(path).stat()
     except (OSError, ValueError):

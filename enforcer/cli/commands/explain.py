@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer explain ID``: one event in plain words, from the log alone."""
+"""The command ``explain ID``: describe one event in plain words, from the log alone."""
 
 from __future__ import annotations
 
@@ -12,43 +12,43 @@ from datetime import timedelta
 
 from enforcer.audit.log_file import is_pipe
 from enforcer.audit.read import reader
-from enforcer.audit.read.unread import status
-from enforcer.audit.read.view import Record
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.unread import exit_status
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.cli.viewer import choice, records
-from enforcer.cli.viewer.mount_points import MountPoints
+from enforcer.cli.viewer.mount_points import MountPointFiller
 from enforcer.cli.views import words
 from enforcer.frontend.output import Output
 from enforcer.linux.presence import exists
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
 
-_MOST = 20  # events with one number
+_MAX_EVENTS = 20  # events with one number
 
 
 def run(options: Namespace, output: Output) -> int:
     """Explain each event with this number, or the latest refusal. Raises EnforcerError if there is none."""
-    logs, last = choice.Logs(choice.paths_of(options.file)), options.id == "last"
+    logs, last = choice.SelectedLogs(choice.paths_of(options.file)), options.id == "last"
     wanted = reader.ALL.by_refusal() if last else reader.ALL.by_event(options.id)
-    found = list(records.newest_first(logs, wanted, 1)) if last else _with_number(logs, wanted)
+    found = list(records.newest_first(logs, wanted, 1)) if last else _events_with_number(logs, wanted)
     record = found[0] if found else None
     unread = logs.unread(record.when if record else None) if last or record is None else []
-    for sentence in choice.named(unread):
-        choice.remark(sentence)
+    for sentence in choice.unread_messages(unread):
+        choice.print_notice(sentence)
     if record is None:
         what = f"event {for_terminal(options.id)} in {', '.join(map(str, logs.paths))}"
         error = EnforcerError(
             f"cannot tell whether there is an {what}" if unread else f"no {what}",
             hint="enforcer audit -n 20 shows the latest; an event is logged on the node where it happened",
         )
-        error.exit_code = status(unread, found=False) or Exit.FAILURE
+        error.exit_code = exit_status(unread, found=False) or Exit.FAILURE
         raise error
     if unread:
-        choice.remark("cannot tell whether there was a later refusal")
+        choice.print_notice("cannot tell whether there was a later refusal")
     if len(found) > 1:
-        count = f"{len(found)}{' or more' * (len(found) == _MOST)}"
+        count = f"{len(found)}{' or more' * (len(found) == _MAX_EVENTS)}"
         shown = "this is the newest" if options.json else "the newest comes last"
-        choice.remark(f"several events ({count}) have the number {options.id}; {shown}")
+        choice.print_notice(f"several events ({count}) have the number {options.id}; {shown}")
     if options.json:
         output.json(record.raw)
         return Exit.OK
@@ -56,7 +56,7 @@ def run(options: Namespace, output: Output) -> int:
 
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")
-    for number, each in enumerate(MountPoints(logs.whole()).filled(found[::-1])):
+    for number, each in enumerate(MountPointFiller(logs.base_logs()).fill(found[::-1])):
         if number:
             output.line()
         explained = words.explain(each, rule_place=_rule_place(each))
@@ -66,33 +66,38 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _is_rebuilt_since(logs: choice.Logs, record: Record) -> bool:
-    """Tell whether a refusal advises a rebuild that has been done. A pipe cannot be read again."""
+def _is_rebuilt_since(logs: choice.SelectedLogs, record: AuditRecord) -> bool:
+    """Return True if a refusal advises a rebuild that has been done. A pipe cannot be read again."""
     if record.raw.get("needs_rebuild") is not True or record.when is None or _has_pipe(logs):
         return False
-    rebuilds = reader.ALL.also(lambda each: each.kind == "store-rebuild", "store-rebuild").by_time(record.when)
-    return any(records.newest_first(choice.Logs(logs.paths), rebuilds, 1))
+    rebuilds = reader.ALL.with_filter(lambda each: each.kind == "store-rebuild", "store-rebuild").not_before(
+        record.when
+    )
+    return any(records.newest_first(choice.SelectedLogs(logs.paths), rebuilds, 1))
 
 
-def _has_pipe(logs: choice.Logs) -> bool:
+def _has_pipe(logs: choice.SelectedLogs) -> bool:
     return any(exists(path) and is_pipe(path) for path in logs.paths)
 
 
-def _with_number(logs: choice.Logs, wanted: Wanted) -> list[Record]:
-    """List the events, newest first. Older versions used numbers again within a boot, so only that boot is searched."""
+def _events_with_number(logs: choice.SelectedLogs, wanted: RecordFilter) -> list[AuditRecord]:
+    """List the events with one number, newest first.
+
+    Older versions reused numbers within a boot, so only that boot is searched.
+    """
     if _has_pipe(logs):
-        return list(records.newest_first(logs, wanted, _MOST))
+        return list(records.newest_first(logs, wanted, _MAX_EVENTS))
     newest = next(records.newest_first(logs, wanted, 1), None)
     if newest is None:
         return []
     with contextlib.suppress(OverflowError):
         if newest.when:  # and one more day, for a clock that was set
-            wanted = wanted.by_time(newest.when - timedelta(days=1, microseconds=newest.boot_ns // 1000))
-    return list(records.newest_first(choice.Logs(logs.paths), wanted, _MOST)) or [newest]
+            wanted = wanted.not_before(newest.when - timedelta(days=1, microseconds=newest.boot_ns // 1000))
+    return list(records.newest_first(choice.SelectedLogs(logs.paths), wanted, _MAX_EVENTS)) or [newest]
 
 
-def _rule_place(record: Record) -> str:
-    """Where the rule stands today; the log names it by id, and files may have changed since."""
+def _rule_place(record: AuditRecord) -> str:
+    """Describe where the rule is defined now. The log has only its id, and files may have changed."""
     if not record.rule:
         return ""
     with contextlib.suppress(ImportError, EnforcerError, OSError):

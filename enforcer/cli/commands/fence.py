@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer fence confirm NODE --boot-id ID``: state that one boot of a node is silent for ever.
-``enforcer fence run NODE``: have it switched off by its agent, which makes that true and proves it.
+"""The commands ``fence confirm`` and ``fence run``.
 
-Nobody can check the statement, and a false one destroys a filesystem. The boot id makes it one about a
-certain past: were the node started again meanwhile, the statement would not be about its new life. So it has
-to be given, and is never guessed; who forgets it is shown the candidates.
+``fence confirm NODE --boot-id ID`` states that one boot of a node will never write again. ``fence run NODE`` has its
+agent switch it off, which makes that true and proves it.
+
+Nobody can check the statement, and a false one destroys a filesystem. The boot id ties it to one boot: if the node has
+started again meanwhile, the statement does not apply to the new boot. So the id is required, and is never guessed. A
+user who forgets it is shown the candidates.
 """
 
 from __future__ import annotations
@@ -13,24 +15,24 @@ import contextlib
 import sys
 from argparse import Namespace
 
-from enforcer.cli.doubt import doubt
-from enforcer.cli.recovery_arguments import _CONFIRM, _FENCE
-from enforcer.frontend.control_client import Client
+from enforcer.cli.doubt import uncertainty_reason
+from enforcer.cli.recovery_arguments import _FENCE_CONFIRM_HELP, _FENCE_RUN_HELP
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
-CONFIRM, RUN = _CONFIRM, _FENCE
-LONGEST_S = 5000.0  # the calls of an agent, and the end of a session: who is tired of waiting may go
+CONFIRM, RUN = _FENCE_CONFIRM_HELP, _FENCE_RUN_HELP
+FENCE_TIMEOUT_S = 5000.0  # the calls of an agent, and the end of a session: who is tired of waiting may go
 
 
 def run(options: Namespace, output: Output) -> int:
     if options.action == "run":
-        return _run(options, output)
-    client = Client(options.socket)
+        return _run_agent(options, output)
+    client = ControlClient(options.socket)
     if not options.boot_id:
-        hint = _hint(client, options)
+        hint = _boot_id_hint(client, options)
         raise UsageError("--boot-id is missing: say which boot of the node has ended", hint=hint)
     if (
         sys.stdin is not None
@@ -52,9 +54,9 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _run(options: Namespace, output: Output) -> int:
+def _run_agent(options: Namespace, output: Output) -> int:
     request = {"node": options.node, "alive": options.alive, "was_off": options.was_off}
-    data = Client(options.socket, timeout=LONGEST_S).ask("fence-run", request)
+    data = ControlClient(options.socket, timeout=FENCE_TIMEOUT_S).ask("fence-run", request)
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
@@ -68,7 +70,7 @@ def _run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _hint(client: Client, options: Namespace) -> str:
+def _boot_id_hint(client: ControlClient, options: Namespace) -> str:
     try:
         who = client.ask("who")
     except EnforcerError:
@@ -82,7 +84,7 @@ def _hint(client: Client, options: Namespace) -> str:
         with contextlib.suppress(EnforcerError):
             stranded = mappings(client.ask("status"), "stranded")
             boots = {text(each, "boot_id") for each in stranded if each.get("node") == options.node}
-    if not boots and (why := doubt(who)):
+    if not boots and (why := uncertainty_reason(who)):
         return f"the leases are not known, because {why}"
     if not boots:
         return f"{for_terminal(options.node)} holds no lease that waits for a fencing (enforcer who)"

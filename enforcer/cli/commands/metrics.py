@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer metrics``: the daemon's state in the text format 0.0.4 of Prometheus (docs/events.md).
+"""The command ``metrics``: the daemon's state in Prometheus' text format 0.0.4 (docs/events.md).
 
 A daemon that does not answer is a figure, too, and no failure of this command.
 """
@@ -13,12 +13,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.health import answers
 from enforcer.linux.files import atomic_file
 from enforcer.model.findings import CODES, Finding
-from enforcer.model.kept import Cause
+from enforcer.model.kept import KeptCause
 from enforcer.model.lease import Liveness
 from enforcer.util.errors import EnforcerError, Exit, NotRunning
 from enforcer.util.escape import for_terminal
@@ -45,7 +45,7 @@ METRICS = {
 
 
 class Sample(NamedTuple):
-    """One line. ``part``: of a histogram."""
+    """One line of the metrics. ``part`` is the suffix for a histogram."""
 
     metric: str
     value: float
@@ -54,24 +54,24 @@ class Sample(NamedTuple):
 
 
 def run(options: Namespace, output: Output) -> int:
-    samples = [Sample("metrics_timestamp_seconds", int(time.time())), *_samples(Client(options.socket))]
+    samples = [Sample("metrics_timestamp_seconds", int(time.time())), *_samples(ControlClient(options.socket))]
     if options.json:
         rows = [{"name": f"enforcer_{x.metric}{x.part}", "labels": x.labels, "value": x.value} for x in samples]
         output.json({"schema": 1, "samples": rows})
     elif options.output:
-        _replace(options.output, "".join(f"{line}\n" for line in _lines(samples)))
+        _replace_file(options.output, "".join(f"{line}\n" for line in _lines(samples)))
     else:
         output.line("\n".join(_lines(samples)))
     return Exit.OK
 
 
-def _samples(client: Client) -> Iterator[Sample]:
+def _samples(client: ControlClient) -> Iterator[Sample]:
     try:
         status = client.ask("status")
     except NotRunning:
         yield Sample("up", 0)
         return
-    yield from _of_status(status)
+    yield from _status_samples(status)
     try:
         on_kubernetes = text(mapping(status, "store"), "kind") == "kubernetes"  # which cannot list all for each node
         who = client.ask("who", {"nearby": True} if on_kubernetes else {})
@@ -84,7 +84,7 @@ def _samples(client: Client) -> Iterator[Sample]:
         yield from (Sample("cluster_leases", counts[each], {"liveness": each}) for each in Liveness)
 
 
-def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
+def _status_samples(status: Mapping[str, object]) -> Iterator[Sample]:
     yield Sample("up", 1)
     yield Sample("enforcing", int(status.get("enforcing") is True and text(status, "mode") == "enforce"))
     yield Sample("store_reachable", int(mapping(status, "store").get("reachable") is True))
@@ -94,11 +94,11 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
     yield Sample("waiting_callers", number(mapping(status, "counters"), "waiting"))
     found = answers.findings(status)
     if "findings" in status:  # an older daemon does not know its peers, so a 0 would promise too much
-        yield from _of_findings(found)
+        yield from _finding_samples(found)
     yield Sample("conflicts", sum(each.code == "two-writers" for each in found))
     if "kept" in status:  # an older daemon does not say
         causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))
-        yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in Cause)
+        yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in KeptCause)
         yield Sample("wrong_paths", len(texts(status, "wrong_paths")))
     verdicts, latency = mapping(status, "verdicts"), mapping(status, "latency")
     yield from (Sample("verdicts_total", number(verdicts, effect), {"effect": effect}) for effect in verdicts)
@@ -109,8 +109,11 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
         yield Sample(metric, number(within, "+Inf"), {"stage": stage}, "_count")
 
 
-def _of_findings(found: Sequence[Finding]) -> Iterator[Sample]:
-    """Every code has a line, so that a rule can tell a node without findings from one that does not report any."""
+def _finding_samples(found: Sequence[Finding]) -> Iterator[Sample]:
+    """Yield a sample for every code.
+
+    So an alert rule can distinguish a node without findings from one that does not report any.
+    """
     severities = {code: each.severity for code, each in CODES.items()} | {each.code: each.severity for each in found}
     counts = Counter((each.code, each.accepted) for each in found)
     labels = {code: {"code": code, "severity": severity.value} for code, severity in severities.items()}
@@ -134,8 +137,8 @@ def _label(value: str) -> str:
     return for_terminal(value).replace("\\", "\\\\").replace('"', '\\"')
 
 
-def _replace(file: Path, content: str) -> None:
-    """A collector never reads half a file. Raises EnforcerError."""
+def _replace_file(file: Path, content: str) -> None:
+    """Replace the file atomically, so that a collector never reads half of it. Raises EnforcerError."""
     hint = "name a file NAME.prom in the textfile directory of the node exporter"
     if file.is_symlink() or (file.exists() and not file.is_file()):
         raise EnforcerError(f"{file} is not a regular file", hint=hint)

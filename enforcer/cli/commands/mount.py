@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer mount``: have a mount prepared, however long that takes, and then run mount(8) (docs/preparing.md).
+"""The command ``mount``: prepare a mount without a time limit, then run mount(8).
+
+See docs/preparing.md.
 
 A plain mount does the same, but the kernel lets it wait for seconds only.
 """
@@ -17,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.linux import fstab
 from enforcer.linux.processes.trusted_programs import PREPARED_FOR
@@ -29,8 +31,8 @@ from enforcer.util.json_fields import number, text, texts
 _POLL_S = 0.25
 
 
-class Wanted(NamedTuple):
-    """What is to be mounted, as mount(8) takes it."""
+class MountArguments(NamedTuple):
+    """The source, target and type of a mount, as mount(8) takes them."""
 
     source: str
     target: str
@@ -42,8 +44,8 @@ def run(options: Namespace, output: Output) -> int:
         raise PermissionRefused("only root may mount", hint="sudo")
     if len(options.names) > 2:
         raise UsageError("name a device and a mount point, or one of them", hint="enforcer mount /srv/db")
-    wanted = _wanted(options.names, options.type)
-    client = Client(options.socket)
+    wanted = _resolve_arguments(options.names, options.type)
+    client = ControlClient(options.socket)
     me = {"client": f"{os.getpid()}-{time.time_ns()}"}
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     keep = mounted = False
@@ -71,14 +73,17 @@ def run(options: Namespace, output: Output) -> int:
             output.json({"schema": 1, **wanted._asdict(), "prepared": keep or mounted, "mounted": mounted})
 
 
-def _start_held_layers(wanted: Wanted) -> int:
-    """Start the stack below a line of fstab whose device is missing, as its unit would. Returns the exit code."""
-    from enforcer.boot.fstab.layers import is_there
-    from enforcer.boot.fstab.tables import Line
+def _start_held_layers(wanted: MountArguments) -> int:
+    """Start the stack below an fstab line whose device is missing, as its unit would.
+
+    It returns the exit code.
+    """
+    from enforcer.boot.fstab.layers import device_exists
+    from enforcer.boot.fstab.tables import BootLine
     from enforcer.boot.hold import switch
 
-    disk = Line(0, (), wanted.source, wanted.target, "", (), False).disk
-    if not disk or is_there(Path("/"), disk) or not switch.is_on(Path("/")):
+    disk = BootLine(0, (), wanted.source, wanted.target, "", (), False).disk
+    if not disk or device_exists(Path("/"), disk) or not switch.is_on(Path("/")):
         return Exit.OK
     command = [sys.executable, "-I", "-m", "enforcer.boot.main", "stack", wanted.target]
     return subprocess.run(command, stdout=sys.stderr).returncode
@@ -89,10 +94,10 @@ def _command(options: Namespace) -> list[str]:
     return ["mount", *more, "--", *options.names]
 
 
-def _wanted(names: Sequence[str], fstype: str) -> Wanted:
-    """One name is completed from fstab, as mount(8) does it. Raises EnforcerError."""
+def _resolve_arguments(names: Sequence[str], fstype: str) -> MountArguments:
+    """Resolve the names, completing a single one from fstab as mount(8) does. Raises EnforcerError."""
     if len(names) == 2:
-        return Wanted(names[0], os.path.realpath(names[1]), fstype)
+        return MountArguments(names[0], os.path.realpath(names[1]), fstype)
     (name,) = names
     try:
         table = fstab.read()
@@ -101,30 +106,31 @@ def _wanted(names: Sequence[str], fstype: str) -> Wanted:
     if not (entry := table.find(name)):
         from enforcer.boot.fstab import garbled
 
-        said = [f"{for_terminal(name)} is not in fstab", *map(str, table.bad_lines)]
-        said += [f"{each.message}; {each.remedy}" for each in garbled.read(Path("/"))]
-        raise EnforcerError("\n".join(said), hint="enforcer mount DEVICE DIRECTORY")
+        messages = [f"{for_terminal(name)} is not in fstab", *map(str, table.bad_lines)]
+        messages += [f"{each.message}; {each.remedy}" for each in garbled.read(Path("/"))]
+        raise EnforcerError("\n".join(messages), hint="enforcer mount DEVICE DIRECTORY")
     known = "" if entry.fstype == "auto" or "," in entry.fstype else entry.fstype
-    return Wanted(entry.source, os.path.realpath(entry.target), fstype or known)
+    return MountArguments(entry.source, os.path.realpath(entry.target), fstype or known)
 
 
-def prepare(client: Client, wanted: Mapping[str, object], output: Output, *, with_output: bool = False) -> None:
-    """Wait until the steps are done, and print each when it begins. Raises EnforcerError, KeyboardInterrupt.
+def prepare(client: ControlClient, wanted: Mapping[str, object], output: Output, *, with_output: bool = False) -> None:
+    """Wait until the steps are done, and print each when it starts.
 
-    ``with_output`` adds what a failed step said. That may hold a password, so it is not for the journal.
+    ``with_output`` adds the output of a failed step. That may hold a password, so it is not for the journal. Raises
+    EnforcerError, KeyboardInterrupt.
     """
-    told = 0
+    reported = 0
     while True:
         answer = client.ask("prepare", wanted)
         steps, step = texts(answer, "steps"), number(answer, "step")
-        for at in range(told, min(step, len(steps))):
+        for at in range(reported, min(step, len(steps))):
             output.line(f"step {at + 1} of {len(steps)}: {steps[at]}")
             sys.stdout.flush()
-        told = max(told, step)
+        reported = max(reported, step)
         state = text(answer, "state")
         why = text(answer, "why", 1024)
-        if with_output and (said := text(answer, "said", 1024)):
-            why += f"; it said: {said}"
+        if with_output and (step_output := text(answer, "said", 1024)):
+            why += f"; it said: {step_output}"
         if state == "failed" and answer.get("refused") is False:
             output.line(f"it is mounted anyway: {why}")
         elif state == "failed":

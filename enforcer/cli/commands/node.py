@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer node list``: the nodes that the lease store knows. ``enforcer node retire NAME``: make it forget one."""
+"""The commands ``node list`` and ``node retire NAME``: list the store's nodes, or remove one."""
 
 from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Mapping
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import Exit
 from enforcer.util.escape import for_terminal
@@ -14,7 +14,7 @@ from enforcer.util.json_fields import mappings, number, text
 
 
 def run(options: Namespace, output: Output) -> int:
-    client = Client(options.socket)
+    client = ControlClient(options.socket)
     retires = options.action == "retire"
     data = client.ask("node-retire", {"node": options.name}) if retires else client.ask("node-list")
     if options.json:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer policy check|test|show|which|reload``: judge policy files without a daemon, then hand them to it.
+"""The actions ``policy check|test|show|which|reload``: check policy files, then load them.
 
 Only ``reload`` needs the daemon. ``check`` and ``which`` ask it what other nodes see, and do without if it does not
 answer, so that a policy can be written, checked and tested on a machine that enforces nothing.
@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.audit.record import errno_name
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.policy.fields import show_duration
 from enforcer.policy.words import spelling
-from enforcer.util.argparser import meant
+from enforcer.util.argparser import did_you_mean
 from enforcer.util.errors import EnforcerError, Exit, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mappings, number, text, texts
@@ -29,11 +29,11 @@ from enforcer.util.plural import counted
 
 if TYPE_CHECKING:
     from enforcer.model.findings import Finding
-    from enforcer.policy.checks.fits import Findings
+    from enforcer.policy.checks.fits import DiskCheckResult
     from enforcer.policy.document import Problem
     from enforcer.policy.rules import Policy, Rule
 
-_USUAL = (("read_beside_writer", False), ("pool_lease", True), ("copy", False))
+_HIDDEN_DEFAULTS = (("read_beside_writer", False), ("pool_lease", True), ("copy", False))
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -46,7 +46,7 @@ def run(options: Namespace, output: Output) -> int:
 
 
 def _load(places: list[Path] | None) -> Policy:
-    """Without places, the policy that the daemon would read."""
+    """Load the policy from these places, or else the one that the daemon would read."""
     from enforcer import settings
     from enforcer.policy.parse import DIRECTORIES, load
 
@@ -74,7 +74,7 @@ def _check(options: Namespace, output: Output) -> int:
     boot: list[Finding] = []
     try:
         policy = _load([*options.places, *(options.dir or ())])
-        found, boot = _held_against_disks(policy, options.socket, is_staged=bool(options.places or options.dir))
+        found, boot = _check_against_disks(policy, options.socket, is_staged=bool(options.places or options.dir))
         warnings, notes = [*lint(policy), *found.warnings], (*found.notes, *programs.notes(policy))
     except LocatedErrors as error:
         errors = error.problems
@@ -104,27 +104,29 @@ def _check(options: Namespace, output: Output) -> int:
     if policy is not None:
         for place in policy.on_deadline_at:
             output.line(f"note: {for_terminal(place)}: on_deadline has no effect. Remove it on all nodes.")
-        _say_all_audit(policy, output)
+        _print_all_audit_note(policy, output)
         rules, files = counted(len(policy.rules), "rule"), counted(len(policy.files), "file")
         output.line(f"{rules} in {files}, {counted(len(warnings), 'warning')}, digest {policy.digest[:16]}")
     return Exit.NOT_CONFIGURED if failed else Exit.OK
 
 
-def _say_all_audit(policy: Policy, output: Output) -> None:
+def _print_all_audit_note(policy: Policy, output: Output) -> None:
     if policy.all_audit:
         output.line(f'note: {for_terminal(policy.all_audit)}: with mode = "audit" in [defaults], nothing is refused.')
 
 
-def _held_against_disks(policy: Policy, socket: Path, *, is_staged: bool) -> tuple[Findings, list[Finding]]:
+def _check_against_disks(policy: Policy, socket: Path, *, is_staged: bool) -> tuple[DiskCheckResult, list[Finding]]:
     """Judge the rules by this node's disks and by those that others have published, and check the next boot."""
     from enforcer.cli.planning import boot_check, this_node
-    from enforcer.policy.checks.fits import Disks, Findings, hold_against
+    from enforcer.policy.checks.fits import DiskCheckResult, KnownDisks, check_against_disks
 
-    node = this_node.look(socket)
+    node = this_node.scan(socket)
     boot = boot_check.findings(policy, replace(node, starts_daemon=is_staged))
     if not any(rule.match.needs_device for rule in policy.rules):
-        return Findings(), boot
-    return hold_against(policy, Disks(node.devices, None if node.seen is None else frozenset(node.seen))), boot
+        return DiskCheckResult(), boot
+    return check_against_disks(
+        policy, KnownDisks(node.devices, None if node.seen is None else frozenset(node.seen))
+    ), boot
 
 
 def _problem(problem: Problem) -> dict[str, object]:
@@ -164,8 +166,8 @@ def _test(options: Namespace, output: Output) -> int:
         return Exit.FAILURE if failed else Exit.OK
     for result in failed:
         case = result.case
-        said = "; ".join(result.differences)
-        output.line(for_terminal(f"{case.file}:{case.line}: {case.name}: {said}", 2048))
+        message = "; ".join(result.differences)
+        output.line(for_terminal(f"{case.file}:{case.line}: {case.name}: {message}", 2048))
         output.line(for_terminal(f"  because {result.decision.reason}", 2048))
     output.line(f"{len(results) - len(failed)} of {counted(len(results), 'case comes', 'cases come')} out as expected")
     return Exit.FAILURE if failed else Exit.OK
@@ -182,7 +184,7 @@ def _show(options: Namespace, output: Output) -> int:
     rules = [rule for rule in policy.rules if options.rule in (None, rule.id)]
     if options.rule and not rules:
         raise EnforcerError(
-            f"there is no rule {for_terminal(options.rule)}{meant(options.rule, (r.id for r in policy.rules))}",
+            f"there is no rule {for_terminal(options.rule)}{did_you_mean(options.rule, (r.id for r in policy.rules))}",
             hint="enforcer policy show lists them all",
         )
     if options.json:
@@ -191,8 +193,8 @@ def _show(options: Namespace, output: Output) -> int:
                 "schema": 1,
                 "digest": policy.digest,
                 "files": list(policy.files),
-                "defaults": _plain(policy.defaults),
-                "rules": [_plain(rule) for rule in rules],
+                "defaults": _as_json(policy.defaults),
+                "rules": [_as_json(rule) for rule in rules],
             }
         )
         return Exit.OK
@@ -200,15 +202,15 @@ def _show(options: Namespace, output: Output) -> int:
 
     if options.rule:
         for rule in rules:
-            rows = [(key, _short(value)) for key, value in _flat(rule)]
+            rows = [(key, _format_value(value)) for key, value in _flat_fields(rule)]
             output.draw(render.plain_table(("", f"rule {for_terminal(rule.id)}"), rows, {}))
         return Exit.OK
-    table = [(r.id, str(r.mode), _on(r), _condition(r), f"{r.file}:{r.line}") for r in rules]
+    table = [(r.id, str(r.mode), _format_uses(r), _condition(r), f"{r.file}:{r.line}") for r in rules]
     styles = {"enforce": "green", "audit": "yellow", "off": "dim"}
     output.draw(render.plain_table(("rule", "mode", "on", "if", "where"), table, styles))
-    defaults = ", ".join(f"{key} {_short(value)}" for key, value in _flat(policy.defaults))
+    defaults = ", ".join(f"{key} {_format_value(value)}" for key, value in _flat_fields(policy.defaults))
     output.line(f"\nwhere no rule matches: {defaults}")
-    _say_all_audit(policy, output)
+    _print_all_audit_note(policy, output)
     return Exit.OK
 
 
@@ -221,8 +223,8 @@ def _which(options: Namespace, output: Output) -> int:
 def _reload(options: Namespace, output: Output) -> int:
     from enforcer.cli.setup import hold
 
-    data = Client(options.socket, timeout=60).ask("policy-reload")
-    outcome = hold.secure(options.socket)
+    data = ControlClient(options.socket, timeout=60).ask("policy-reload")
+    outcome = hold.rebuild_images(options.socket)
     data = {**data, "rebuilt": outcome.rebuilt, "warnings": [*texts(data, "warnings"), *outcome.failures]}
     if outcome.rebuilt:  # the daemon has answered before that
         data["findings"] = [each for each in mappings(data, "findings") if each.get("subject") not in outcome.rebuilt]
@@ -236,40 +238,40 @@ def _reload(options: Namespace, output: Output) -> int:
         from enforcer.cli.views import finding_lines
         from enforcer.health import answers
 
-        output.line("\n".join(said for said, _ in finding_lines.lines(answers.findings(data))))
+        output.line("\n".join(message for message, _ in finding_lines.lines(answers.findings(data))))
     return Exit.OK
 
 
-def _on(rule: Rule) -> str:
+def _format_uses(rule: Rule) -> str:
     return " ".join(sorted(rule.on))
 
 
 def _condition(rule: Rule) -> str:
-    found = [f"{key}={_short(value)}" for key, value in _flat(rule.match) if value not in ((), None)]
+    found = [f"{key}={_format_value(value)}" for key, value in _flat_fields(rule.match) if value not in ((), None)]
     return " ".join(found) or "anything"
 
 
-def _flat(value: object) -> list[tuple[str, object]]:
-    """The fields of a dataclass, those of an inner one by their own names, without what is not said."""
+def _flat_fields(value: object) -> list[tuple[str, object]]:
+    """List the set fields of a dataclass, with those of an inner one under their own names."""
     from enforcer.policy.rules import Mask, UidMask
 
     rows: list[tuple[str, object]] = []
     if dataclasses.is_dataclass(value):
         for item in dataclasses.fields(value):
             inner = getattr(value, item.name)
-            if (item.name, inner) in _USUAL or item.name == "never_waits":
+            if (item.name, inner) in _HIDDEN_DEFAULTS or item.name == "never_waits":
                 continue  # it would widen the first column of every rule
             if isinstance(inner, (Mask, UidMask)):
                 rows.append((item.name, str(inner)))
             elif dataclasses.is_dataclass(inner):
-                rows += _flat(inner)
+                rows += _flat_fields(inner)
             elif inner not in ((), None, ""):
                 rows.append(_as_written(item.name, inner))
     return rows
 
 
 def _as_written(name: str, value: object) -> tuple[str, object]:
-    """A key and its value as they stand in a policy file."""
+    """Return a key and its value as they are written in a policy file."""
     if name == "errno" and isinstance(value, int):
         return name, errno_name(value)
     if name.endswith("_s") and isinstance(value, float):
@@ -279,22 +281,22 @@ def _as_written(name: str, value: object) -> tuple[str, object]:
     return name, value
 
 
-def _short(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, (tuple, frozenset, set)):
-        return ",".join(sorted(_short(item) for item in value))
+        return ",".join(sorted(_format_value(item) for item in value))
     if isinstance(value, bool):
         return "true" if value else "false"
     return spelling(value) if isinstance(value, StrEnum) else str(value)
 
 
-def _plain(value: object) -> object:
-    """A dataclass as JSON has it."""
+def _as_json(value: object) -> object:
+    """Convert a dataclass for JSON."""
     if dataclasses.is_dataclass(value):
-        return {item.name: _plain(getattr(value, item.name)) for item in dataclasses.fields(value)}
+        return {item.name: _as_json(getattr(value, item.name)) for item in dataclasses.fields(value)}
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, (tuple, list)):
-        return [_plain(item) for item in value]
+        return [_as_json(item) for item in value]
     if isinstance(value, (set, frozenset)):
         return sorted(str(item) for item in value)
     return value if isinstance(value, (str, int, float, bool, type(None))) else str(value)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer reservation``: try an idle LUN and say what its array can do, or clear its keys."""
+"""The command ``reservation``: test what an idle LUN's array supports, or clear its keys."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.cli.planning.find_device import find, find_among
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.model.disks.resource import Device
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mappings, text
 
-TRIAL_S = 300.0  # an abort alone may take 40 s
+TEST_TIMEOUT_S = 300.0  # an abort alone may take 40 s
 _VOLATILE = """\
 With reservation_volatile you accept a risk on all reserved LUNs. If the array restarts,
 a node that was evicted and still runs can write beside its successor. enforcerd then raises an alarm."""
-_UNSHOWN = """\
+_REFUSAL_NOT_SHOWN = """\
 The test has not shown that the storage refuses a write. If it does not, two nodes can write after a takeover.
 Before you rely on it, try that with a spare LUN: see "Setting up" in reservations.md of the manual."""
 _EVICTIONS = {"abort": "PREEMPT AND ABORT", "reset": "PREEMPT and a reset of the LUN"}
@@ -33,11 +33,13 @@ To lift that limit, let this machine log in to the storage array itself."""
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Fails if the LUN is in use, no reservation can be promised on it, or keys stay."""
+    """Test or clear a LUN. It fails if the LUN is in use or unfit for reservations, or if keys stay."""
     if getattr(options, "action", "") == "clear":
         return _clear(options, output)
-    device = find_among(options.device, mappings(Client(options.socket).ask("who"), "devices"))
-    data = Client(options.socket, timeout=TRIAL_S).ask("reservation-test", {"lun": _lun(options, device)})
+    device = find_among(options.device, mappings(ControlClient(options.socket).ask("who"), "devices"))
+    data = ControlClient(options.socket, timeout=TEST_TIMEOUT_S).ask(
+        "reservation-test", {"lun": _whole_lun(options, device)}
+    )
     if options.json:
         output.json({"schema": 1, **data})
     else:
@@ -48,27 +50,29 @@ def run(options: Namespace, output: Output) -> int:
 def _clear(options: Namespace, output: Output) -> int:
     from enforcer import settings
     from enforcer.cli import recorded
-    from enforcer.cli.clear_keys import ClearKeys
-    from enforcer.cli.planning.this_node import WAIT_S, remembered
-    from enforcer.daemon.offline.leftovers import Leftovers
+    from enforcer.cli.clear_keys import KeyClearer
+    from enforcer.cli.planning.this_node import DAEMON_TIMEOUT_S, read_seen_file
+    from enforcer.daemon.offline.leftovers import StorageLeftovers
 
     if os.geteuid() != 0:
         raise PermissionRefused("only root can clear keys", hint="sudo enforcer reservation clear DEVICE")
-    chosen = settings.for_repair(options.config)
-    leftovers = Leftovers(chosen)
-    lun = _lun(options, find(options.device, leftovers.devices))
-    nodes = (remembered(Path(chosen.paths.state_dir, "seen.json")) or {}).get(lun, ())
-    words = Output(sys.stderr) if options.json else output
-    record = partial(recorded.note, chosen, "enforcer reservation clear")
-    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), words, record)
+    node_settings = settings.load_for_repair(options.config)
+    leftovers = StorageLeftovers(node_settings)
+    lun = _whole_lun(options, find(options.device, leftovers.devices))
+    nodes = (read_seen_file(Path(node_settings.paths.state_dir, "seen.json")) or {}).get(lun, ())
+    progress = Output(sys.stderr) if options.json else output
+    record = partial(recorded.record_command, node_settings, "enforcer reservation clear")
+    clearing = KeyClearer(
+        leftovers, lun, nodes, ControlClient(options.socket, timeout=DAEMON_TIMEOUT_S), progress, record
+    )
     removed = clearing.run(force=options.force, answers=None if options.yes else sys.stdin or io.StringIO())
     if options.json:
         output.json({"schema": 1, "lun": lun, "removed": [f"{key:#x}" for key in sorted(removed)]})
     return Exit.OK
 
 
-def _lun(options: Namespace, device: Device) -> str:
-    """Raises EnforcerError unless the device is one whole LUN."""
+def _whole_lun(options: Namespace, device: Device) -> str:
+    """Return the device's LUN. Raises EnforcerError unless the device is one whole LUN."""
     if not device.resources or any(r.path for r in device.resources):
         luns = " ".join(sorted({r.lun for r in device.resources}))
         hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who lists the LUNs"
@@ -76,8 +80,8 @@ def _lun(options: Namespace, device: Device) -> str:
     return device.resources[0].lun
 
 
-def _is_set(lun: str, config: Path | None, *, persists: bool) -> bool:
-    """True if this node's settings reserve the LUN already."""
+def _is_configured(lun: str, config: Path | None, *, persists: bool) -> bool:
+    """Return True if this node's settings reserve the LUN already."""
     from enforcer import settings
     from enforcer.policy.lun_masks import LunMasks
 
@@ -85,7 +89,7 @@ def _is_set(lun: str, config: Path | None, *, persists: bool) -> bool:
         lost = settings.load(config, fencing=False).lost
     except EnforcerError:
         return False
-    return LunMasks(lost.reservation).fit(lun) and (persists or lost.reservation_volatile)
+    return LunMasks(lost.reservation).matches(lun) and (persists or lost.reservation_volatile)
 
 
 def _show(data: Mapping[str, object], output: Output, config: Path | None) -> None:
@@ -110,12 +114,12 @@ def _show(data: Mapping[str, object], output: Output, config: Path | None) -> No
     if data.get("evicts_beside_others") is False:
         output.line(_ONLY_ALONE)
     if data.get("refuses") is not True:
-        output.line(_UNSHOWN)
+        output.line(_REFUSAL_NOT_SHOWN)
     if data.get("shared") is not True:
         output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
     if data.get("persists") is not True:
         output.line(_VOLATILE)
-    if _is_set(lun, config, persists=data.get("persists") is True):
+    if _is_configured(lun, config, persists=data.get("persists") is True):
         output.line("The settings of this node name it already. Test it on the other nodes too.")
         return
     output.line("Test it on each node. Then add this to /etc/enforcer/enforcer.toml on all, and restart enforcerd:\n")

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer sanlock init DEVICE``: make a shared disk into the record area of a cluster, once, on one node.
+"""The command ``sanlock init DEVICE``: format a shared disk as a cluster's record area.
 
-It asks sanlock, not enforcerd, which cannot start with such a store before this was done. A device that holds anything
-at all is refused; so is an area of ours that a host is in. Which cluster, and sanlock's io_timeout, the settings say.
+It is run once, on one node. It asks sanlock, not enforcerd, which cannot start with such a store before this is done. A
+device that holds anything at all is refused, and so is an area of ours that a host has joined. The cluster's name and
+sanlock's io_timeout come from the settings.
 """
 
 from __future__ import annotations
@@ -22,13 +23,15 @@ def run(options: Namespace, output: Output) -> int:
     from enforcer.stores.sanlock import initialise
 
     store = load(options.config, as_written=True).store
-    asyncio.run(initialise.make(options.device, store.cluster, int(store.io_timeout_s), options.sanlock_socket or ""))
+    asyncio.run(
+        initialise.initialise_area(options.device, store.cluster, int(store.io_timeout_s), options.sanlock_socket or "")
+    )
     shown = for_terminal(options.device)
     if options.json:
         output.json({"schema": 1, "device": shown, "cluster": store.cluster})
         return Exit.OK
     output.line(f"{shown} holds the leases of the cluster {for_terminal(store.cluster)} now")
-    link = links.own_link(str(Path(options.device).absolute())) or options.device
+    link = links.wwn_link(str(Path(options.device).absolute())) or options.device
     nodes = "every other node" if store.device == link else "every node"
     output.line(f'  on {nodes}: [store] kind = "sanlock", device = "{for_terminal(link)}", and a host_id of its own')
     return Exit.OK

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer selftest``: does the gate cover every way into use on this kernel?"""
+"""The command ``selftest``: check that the gate covers every kind of use on this kernel."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.audit.read import reader
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.model.disks.resource import DevNum
 from enforcer.util.errors import REPORT_IT, Exit, PermissionRefused
 from enforcer.util.json_fields import mapping, text
 
 if TYPE_CHECKING:
-    from enforcer.kernel.selftest.full import Row
+    from enforcer.kernel.selftest.full import SelfTestResult
 
-RECORD_S = 10.0
-LATEST = 200  # records in which ours is looked for
+RECORD_TIMEOUT_S = 10.0
+MAX_RECORDS_SEARCHED = 200  # records in which ours is looked for
 
 
-class _Daemon:
-    def __init__(self, client: Client, boot_id: str) -> None:
+class _SelftestDaemon:
+    def __init__(self, client: ControlClient, boot_id: str) -> None:
         self._client, self._boot_id = client, boot_id
         self._log = self.pins = Path()
 
-    def treat(self, dev: DevNum, *, refuse: bool) -> None:
-        said = self._client.ask("selftest", {"major": dev.major, "minor": dev.minor, "refuse": refuse})
-        self._log, self.pins = Path(str(said["log_dir"])) / "audit.jsonl", Path(str(said["pins"]))
+    def set_verdict(self, dev: DevNum, *, refuse: bool) -> None:
+        answer = self._client.ask("selftest", {"major": dev.major, "minor": dev.minor, "refuse": refuse})
+        self._log, self.pins = Path(str(answer["log_dir"])) / "audit.jsonl", Path(str(answer["pins"]))
 
-    def recorded(self, dev: DevNum, since_ns: int) -> bool:
-        end_s, count = time.monotonic() + RECORD_S, 2
+    def has_audit_record(self, dev: DevNum, since_ns: int) -> bool:
+        end_s, count = time.monotonic() + RECORD_TIMEOUT_S, 2
         while time.monotonic() < end_s:
             ours = (
                 each
@@ -45,12 +45,12 @@ class _Daemon:
             if any(each.boot_ns >= since_ns and text(each.raw, "scratch") == str(dev) for each in ours):
                 return True
             time.sleep(0.02)
-            count = min(LATEST, 2 * count)
+            count = min(MAX_RECORDS_SEARCHED, 2 * count)
         return False
 
 
-def _tried(socket: Path) -> tuple[list[Row], list[str]]:
-    """Try every way into use. Returns a row for each, and the kernel programs that are not attached."""
+def _run_selftest(socket: Path) -> tuple[list[SelfTestResult], list[str]]:
+    """Try every kind of use, and return a row for each, and the kernel programs that are detached."""
     from enforcer.kernel import program
     from enforcer.kernel.selftest import full
 
@@ -58,24 +58,24 @@ def _tried(socket: Path) -> tuple[list[Row], list[str]]:
         raise PermissionRefused(
             "the self-test mounts a scratch device, so it needs root", hint="sudo enforcer selftest"
         )
-    client = Client(socket, timeout=30)
+    client = ControlClient(socket, timeout=30)
     status = client.ask("status")
-    daemon = _Daemon(client, text(status, "boot_id"))
+    daemon = _SelftestDaemon(client, text(status, "boot_id"))
     for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C, after which nothing is left behind
         signal.signal(number, signal.default_int_handler)
     rows = full.run(daemon)
-    return rows, program.lacking(daemon.pins) if mapping(status, "kernel").get("pinned") else []
+    return rows, program.missing_programs(daemon.pins) if mapping(status, "kernel").get("pinned") else []
 
 
-def holes(socket: Path) -> list[str]:
-    """Run the self-test, and name the ways and programs that fail it. Raises EnforcerError."""
-    rows, detached = _tried(socket)
+def find_holes(socket: Path) -> list[str]:
+    """Run the self-test, and name the kinds of use and the programs that fail. Raises EnforcerError."""
+    rows, detached = _run_selftest(socket)
     return [*(row.way for row in rows if not row.ok), *detached]
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Try every way into use, and print a row for each. Fails if the gate has a hole."""
-    rows, detached = _tried(options.socket)
+    """Try every kind of use, and print a row for each. It fails if the gate has a hole."""
+    rows, detached = _run_selftest(options.socket)
     ok, kernel = not detached and all(row.ok for row in rows), os.uname().release
     if options.json:
         ways = [{**asdict(row), "ok": row.ok} for row in rows]
@@ -92,7 +92,7 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK if ok else Exit.FAILURE
 
 
-def _cells(row: Row) -> tuple[str, ...]:
+def _cells(row: SelfTestResult) -> tuple[str, ...]:
     if not row.present:
         return ("-", row.way, "not available here", "", "")
     refused = "yes" if row.refused else f"NO ({row.errno})" if row.errno else "NO"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer setup``: after ``pip install``, put units, policy and manual pages in place."""
+"""The command ``setup``: after ``pip install``, put units, policy and manual pages in place."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from enforcer.cli import completions
 from enforcer.cli.setup import boot_option
 from enforcer.frontend.output import Output
 from enforcer.install import layout, units
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.linux.switch import start_advice
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
 
-_OF_ETCD = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
-_VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
+_ETCD_OPTIONS = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
+_VENV_HINT = "python3 -m venv /opt/mount-enforcer, and install it there"
 _WHILE_OFF = "Nothing was started, and the gate is switched off. Before you go on: {}"
-_NEXT = f"""Nothing was started. One of these commands protects this node:
+_NEXT_STEPS = f"""Nothing was started. One of these commands protects this node:
   enforcer setup --etcd URL... --cluster NAME
   enforcer setup --pair DISK --host-id 1 --reserve WWN
   enforcer setup --kubernetes
@@ -37,7 +37,7 @@ After an upgrade:
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Returns the exit code. Raises EnforcerError."""
+    """Run the kind of set-up that the options choose, and return the exit code. Raises EnforcerError."""
     if options.exempt and not options.etcd and (options.pair is None or options.kubernetes):
         raise UsageError("--exempt needs --etcd or --pair", hint='or write a rule with mode = "off" (docs/disks.md)')
     if options.config and not (options.etcd and options.dry_run):
@@ -75,18 +75,18 @@ def run(options: Namespace, output: Output) -> int:
     if options.boot_option:
         return boot_option.run(options, output)
     if options.yes:
-        said = "--yes needs --boot-option, --etcd, --fstab, --hold or --pair"
-        raise UsageError(said, hint="leave it out: nothing else is asked")
-    return _put_files(options, output)
+        message = "--yes needs --boot-option, --etcd, --fstab, --hold or --pair"
+        raise UsageError(message, hint="leave it out: nothing else is asked")
+    return _install_files(options, output)
 
 
-def _put_files(options: Namespace, output: Output) -> int:
+def _install_files(options: Namespace, output: Output) -> int:
     if options.prefix and not options.root:
         raise UsageError("--prefix needs --root", hint="leave it out: this node runs the Python that runs this command")
-    prefix, root = options.prefix or Path(sys.prefix), Root(Path(os.path.realpath(options.root or "/")))
+    prefix, root = options.prefix or Path(sys.prefix), InstallRoot(Path(os.path.realpath(options.root or "/")))
     if not re.fullmatch(r"/[\w./+-]*", str(prefix)):
         raise UsageError(
-            f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV
+            f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV_HINT
         )
     if root.at(f"{layout.CHART_HOME}/current").is_symlink():
         hint = "to use pip instead, first remove it by the chart's value removeFrom (docs/helm.md)"
@@ -101,7 +101,7 @@ def _put_files(options: Namespace, output: Output) -> int:
         root.put({path: layout.File(text) for path, text in completions.scripts().items()})
         root.link_programs(prefix / "bin" if options.prefix else Path(sysconfig.get_path("scripts")))
         if root.at(f"{prefix}/pyvenv.cfg").exists():
-            root.outlive_python(str(prefix))
+            root.link_later_pythons(str(prefix))
         root.configure(prefix)
     except OSError as error:
         raise EnforcerError(f"{error.filename}: {error.strerror}", hint="fix that, and run it again") from error
@@ -110,7 +110,7 @@ def _put_files(options: Namespace, output: Output) -> int:
     if root.live:
         from enforcer.cli.setup import hold
 
-        root.done += hold.as_steps(hold.secure(options.socket))
+        root.done += hold.as_steps(hold.rebuild_images(options.socket))
     if options.json:
         output.json({"schema": 1, "done": [{"did": word, "what": what} for word, what in root.done]})
         return Exit.OK
@@ -118,14 +118,14 @@ def _put_files(options: Namespace, output: Output) -> int:
         output.line(f"{word:<6} {for_terminal(what, 1024)}")
     if not options.root:
         first = start_advice(usual="")
-        output.line(_WHILE_OFF.format(first) if first else _NEXT)
+        output.line(_WHILE_OFF.format(first) if first else _NEXT_STEPS)
         for name in units.requiring("enforcerd") if units.has_systemd() else ():
             output.line(f"But that would restart {for_terminal(name)} too. First {units.NOT_REQUIRES}.")
     return Exit.OK
 
 
 def _refuse_options_of_etcd(options: Namespace) -> None:
-    for name in _OF_ETCD:
+    for name in _ETCD_OPTIONS:
         if getattr(options, name) not in (None, False):
             raise UsageError(f"--{name.replace('_', '-')} needs --etcd", hint="add --etcd URL..., or leave it out")
 
@@ -140,13 +140,18 @@ def _refuse_stray_options(options: Namespace) -> None:
 
 
 def _check_node(prefix: Path) -> None:
-    """The units run Python as root and isolated, so it sees no package of a user."""
+    """Check that the units can safely run this Python.
+
+    They run it as root and isolated, so it sees no package of a user.
+    """
     if os.geteuid():
         raise PermissionRefused("only root may write units and settings", hint="sudo enforcer setup")
     for place in (*reversed(prefix.resolve().parents), prefix):
         if not place.exists():
-            raise UsageError(f"{place} is not there", hint=_VENV)
+            raise UsageError(f"{place} is not there", hint=_VENV_HINT)
         if place.stat().st_uid:
-            raise EnforcerError(f"{place} belongs to a user, who could change what root runs", hint=_VENV)
+            raise EnforcerError(f"{place} belongs to a user, who could change what root runs", hint=_VENV_HINT)
     if subprocess.run([prefix / "bin/python3", "-I", "-c", "import enforcer"], capture_output=True).returncode:
-        raise EnforcerError(f"{prefix}/bin/python3 -I does not find the package, so no unit would start", hint=_VENV)
+        raise EnforcerError(
+            f"{prefix}/bin/python3 -I does not find the package, so no unit would start", hint=_VENV_HINT
+        )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer status``: is this node protected, or its whole cluster, and what needs attention."""
+"""The command ``status``: show the protection of this node or its cluster, and the findings."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Mapping
 from enum import IntEnum
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, NotRunning
 
@@ -16,10 +16,10 @@ TYPE_CHECKING = False  # typing itself would take a third of an interpreter's st
 if TYPE_CHECKING:
     from enforcer.cli.views.headline import Headline
 
-_CHECK_LINES = 20
+_MAX_CHECK_LINES = 20
 
 
-class _Check(IntEnum):
+class _PluginStatus(IntEnum):
     """The exit codes of a monitoring plug-in."""
 
     OK = 0
@@ -29,15 +29,15 @@ class _Check(IntEnum):
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Returns the exit code. Raises EnforcerError."""
+    """Print the status, and return the exit code. Raises EnforcerError."""
     cluster = options.cluster
     if options.check:
-        return _check(options, output, cluster=cluster)
+        return _run_as_plugin(options, output, cluster=cluster)
     try:
         data = _ask(options, cluster=cluster)
     except NotRunning:
         if not options.json:
-            _without_daemon(output)
+            _print_without_daemon(output)
         raise
     if options.json:
         output.json({"schema": 1, **data})
@@ -46,7 +46,7 @@ def run(options: Namespace, output: Output) -> int:
 
     first = _headline(data, cluster=cluster)
     if cluster:
-        narrow.draw(output, [render.cell(first, first.style), *cluster_table.drawn(data)])
+        narrow.draw(output, [render.cell(first, first.style), *cluster_table.render(data)])
     else:
         counters = options.counters
         narrow.draw(output, [render.cell(first, first.style), *render.status_grid(data, counters=counters)])
@@ -54,7 +54,7 @@ def run(options: Namespace, output: Output) -> int:
 
 
 def _ask(options: Namespace, *, cluster: bool) -> Mapping[str, object]:
-    client = Client(options.socket)
+    client = ControlClient(options.socket)
     if not cluster:
         return client.ask("status")
     if "findings" not in client.ask("status"):
@@ -65,41 +65,44 @@ def _ask(options: Namespace, *, cluster: bool) -> Mapping[str, object]:
 def _headline(data: Mapping[str, object], *, cluster: bool) -> Headline:
     from enforcer.cli.views import headline
 
-    return headline.of_cluster(data) if cluster else headline.of_answer(data)
+    return headline.cluster_headline(data) if cluster else headline.node_headline(data)
 
 
-def _without_daemon(output: Output) -> None:
+def _print_without_daemon(output: Output) -> None:
     from enforcer.cli.views import headline
 
     first = headline.without_daemon()
-    output.line(str(first), at_once=True)
-    if said := headline.since_detach(first):
-        output.line(f"! {said}", at_once=True)
+    output.line(str(first), flush=True)
+    if disks := headline.detached_disks(first):
+        output.line(f"! {disks}", flush=True)
 
 
-def _check(options: Namespace, output: Output, *, cluster: bool) -> _Check:
-    """Answer as a monitoring plug-in does: one line with figures after a bar, the details below it, and no error."""
+def _run_as_plugin(options: Namespace, output: Output, *, cluster: bool) -> _PluginStatus:
+    """Print the status as a monitoring plug-in does, and raise no error.
+
+    That is one line with figures after a bar, and the details below it.
+    """
     from enforcer.cli.views import finding_lines
     from enforcer.health import answers
-    from enforcer.model.findings import Severity, worst
+    from enforcer.model.findings import Severity, worst_severity
     from enforcer.util.escape import for_terminal
     from enforcer.util.json_fields import mappings
 
     try:
         data = _ask(options, cluster=cluster)
     except EnforcerError as error:
-        state = _Check.CRITICAL if isinstance(error, NotRunning) else _Check.UNKNOWN
+        state = _PluginStatus.CRITICAL if isinstance(error, NotRunning) else _PluginStatus.UNKNOWN
         if options.json:
             output.json({"schema": 1, "health": state.name.lower(), "findings": [], "trouble": str(error)})
         else:
-            output.line(f"ENFORCER {state.name}: {_no_bar(for_terminal(str(error), 1024))}")
+            output.line(f"ENFORCER {state.name}: {_replace_bars(for_terminal(str(error), 1024))}")
         return state
     found = answers.findings(data)
-    state = _Check[severity.name] if (severity := worst(found)) else _Check.OK
+    state = _PluginStatus[severity.name] if (severity := worst_severity(found)) else _PluginStatus.OK
     # The finding about an unknown node may be accepted. One without a finding shares no disk, as far as is known.
     unknown = any(node.get("health") == "unknown" and not node.get("codes") for node in mappings(data, "nodes"))
-    if state is _Check.OK and (unknown or data.get("trouble")):
-        state = _Check.UNKNOWN
+    if state is _PluginStatus.OK and (unknown or data.get("trouble")):
+        state = _PluginStatus.UNKNOWN
     if options.json:
         made = {"findings": [each.as_json() for each in found]}  # for an older daemon
         output.json({"schema": 1, **made, **data, "health": state.name.lower()})
@@ -107,14 +110,14 @@ def _check(options: Namespace, output: Output, *, cluster: bool) -> _Check:
     counts = Counter(each.severity for each in found if not each.accepted)
     figures = " ".join(f"{each}={counts[each]};;;0" for each in (Severity.CRITICAL, Severity.WARNING))
     output.line(f"ENFORCER {state.name}: {_headline(data, cluster=cluster)} | {figures}")
-    listed = answers.with_nodes(data) if cluster else found
-    for each in listed[:_CHECK_LINES]:
-        output.line(_no_bar(finding_lines.line(each)))
-    if more := len(listed[_CHECK_LINES:]):
+    listed = answers.cluster_findings(data) if cluster else found
+    for each in listed[:_MAX_CHECK_LINES]:
+        output.line(_replace_bars(finding_lines.line(each)))
+    if more := len(listed[_MAX_CHECK_LINES:]):
         output.line(f"and {more} more, which --json lists")
     return state
 
 
-def _no_bar(text: str) -> str:
-    """A monitoring system takes all that follows a bar for figures."""
+def _replace_bars(text: str) -> str:
+    """Replace each bar, because a monitoring system takes all that follows one for figures."""
     return text.replace("|", "/")

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer store``: ``rebuild`` makes a restored etcd say what the nodes really use, and lets it grant again.
+"""The commands ``store rebuild``, ``store confirm`` and ``store new-session``.
 
-``confirm`` moves this node into the cluster that its settings name. ``new-session`` applies a changed ttl.
+``rebuild`` makes a restored etcd hold what the nodes really use, and lets it grant again. ``confirm`` moves this node
+into the cluster that its settings name. ``new-session`` applies a changed ttl.
 """
 
 from __future__ import annotations
@@ -9,13 +10,13 @@ from __future__ import annotations
 import contextlib
 from argparse import Namespace
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.json_fields import mappings, number, text, texts
 
-LONGEST_S = 5000.0  # it waits for one ttl, whatever that is
-MOST_LUNS = 8
+REBUILD_TIMEOUT_S = 5000.0  # it waits for one ttl, whatever that is
+MAX_LUNS_SHOWN = 8
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -28,10 +29,10 @@ def run(options: Namespace, output: Output) -> int:
 
         return new_session.run(options, output)
     if not options.json:
-        output.line("the nodes have one ttl from the stop to report what they use ...", at_once=True)
-    data = Client(options.socket, timeout=LONGEST_S).ask("store-rebuild", {"force": options.force})
+        output.line("the nodes have one ttl from the stop to report what they use ...", flush=True)
+    data = ControlClient(options.socket, timeout=REBUILD_TIMEOUT_S).ask("store-rebuild", {"force": options.force})
     with contextlib.suppress(EnforcerError):
-        Client(options.socket).ask("status")  # its answer waits until this node uses the store again
+        ControlClient(options.socket).ask("status")  # its answer waits until this node uses the store again
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
@@ -41,7 +42,7 @@ def run(options: Namespace, output: Output) -> int:
         output.line(f"  {text(node, 'node')} has reported {count} lease{'' if count == 1 else 's'}")
     for node in mappings(data, "unheard"):
         name, luns = text(node, "node"), texts(node, "luns")
-        more = f" and {len(luns) - MOST_LUNS} more" if len(luns) > MOST_LUNS else ""
-        output.line(f"{name} has not reported. Stranded until it does: {', '.join(luns[:MOST_LUNS])}{more}")
+        more = f" and {len(luns) - MAX_LUNS_SHOWN} more" if len(luns) > MAX_LUNS_SHOWN else ""
+        output.line(f"{name} has not reported. Stranded until it does: {', '.join(luns[:MAX_LUNS_SHOWN])}{more}")
         output.advise(f"enforcer fence confirm {name} --boot-id {text(node, 'boot_id')}")
     return Exit.OK

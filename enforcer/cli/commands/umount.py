@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer umount TARGET``: have everybody stopped who is in the way, and unmount it (docs/umount.md).
+"""The command ``umount TARGET``: stop all that blocks an umount, then unmount (docs/umount.md).
 
-The plan comes first. It is carried out if somebody says yes on the terminal, or if a script names its digest, and only
-if it would be the same by then. With ``--release``, the plan goes on with the layers below.
+The plan comes first. It is executed if the user agrees on the terminal, or if a script names its digest, and only if it
+is still the same by then. With ``--release``, the plan continues with the layers below.
 """
 
 from __future__ import annotations
@@ -18,37 +18,40 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from enforcer.cli.commands import uses
-from enforcer.cli.release import ThisSite
-from enforcer.frontend.control_client import Client
+from enforcer.cli.release import LocalReleaseSite
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.frontend.paths import directories
-from enforcer.model.findings import some
+from enforcer.model.findings import format_names
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
 
 if TYPE_CHECKING:
     from enforcer.storage.mounts import Mount
-    from enforcer.umount.carry_out import Outcome
-    from enforcer.umount.plan import Plan
-    from enforcer.umount.planner import Scene
-    from enforcer.umount.releasing import Released
-    from enforcer.umount.stacks_below import Stacks
+    from enforcer.umount.carry_out import UmountOutcome
+    from enforcer.umount.plan import UmountPlan
+    from enforcer.umount.planner import MountSnapshot
+    from enforcer.umount.releasing import ReleaseResult
+    from enforcer.umount.stacks_below import StacksBelow
 
-_USUAL_WAIT_S = 120.0
-_MENTION_S = 5.0  # for the answer of the daemon
+_DEFAULT_WAIT_S = 120.0
+_DAEMON_TIMEOUT_S = 5.0  # for the answer of the daemon
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-class _Planned(NamedTuple):
-    """``tops``: where the filesystem is mounted. ``stacks``: those below it, with ``--release``."""
+class _PlannedUmount(NamedTuple):
+    """A plan, with the mounts and stacks that it is about.
 
-    plan: Plan
+    ``tops`` are the mounts of the filesystem. ``stacks`` are those below it, with ``--release``.
+    """
+
+    plan: UmountPlan
     tops: tuple[Mount, ...]
-    stacks: Stacks | None = None
+    stacks: StacksBelow | None = None
 
 
-class _Mention(NamedTuple):
-    """What keeps the lease after an umount without ``--release``, and the commands that end that."""
+class _LeaseKeepers(NamedTuple):
+    """The things that keep the lease after an umount without ``--release``, and how to stop them."""
 
     keeps: tuple[str, ...] = ()
     commands: tuple[str, ...] = ()
@@ -60,14 +63,14 @@ def run(options: Namespace, output: Output) -> int:
     if os.geteuid():
         raise PermissionRefused("only root can see all users of a filesystem, and unmount it", hint="sudo")
     planned = _plan(options)
-    plan, mention = planned.plan, _mention(planned, options)
+    plan, keepers = planned.plan, _find_lease_keepers(planned, options)
     if options.plan:
-        _show(plan, mention, options, output)
+        _show(plan, keepers, options, output)
         return Exit.OK
     asks = not options.confirm and not options.json and sys.stdin.isatty() and sys.stdout.isatty()
     if asks:
-        _show(plan, mention, options, output)
-        if plan.in_the_way or not output.confirm("Do this?", choices="y/N"):
+        _show(plan, keepers, options, output)
+        if plan.blockers or not output.confirm("Do this?", choices="y/N"):
             return Exit.FAILURE
         digest = plan.digest
         planned = _plan(options)
@@ -75,75 +78,78 @@ def run(options: Namespace, output: Output) -> int:
     else:
         digest = options.confirm
     if not digest:
-        _show(plan, mention, options, output)
-        raise UsageError("without a terminal, --confirm must name the plan", hint=_confirming(plan, options))
+        _show(plan, keepers, options, output)
+        raise UsageError("without a terminal, --confirm must name the plan", hint=_confirm_command(plan, options))
     if digest != plan.digest:
-        _show(plan, mention, options, output)
+        _show(plan, keepers, options, output)
         raise EnforcerError("nothing was done: the plan differs from the confirmed one", hint="confirm the new one")
-    if plan.in_the_way:
-        _show(plan, mention, options, output)
+    if plan.blockers:
+        _show(plan, keepers, options, output)
         raise EnforcerError("nothing was done: no step can stop one of its users", hint="see the plan")
-    return _carry_out(planned, mention, options, output)
+    return _execute(planned, keepers, options, output)
 
 
-def _confirming(plan: Plan, options: Namespace) -> str:
+def _confirm_command(plan: UmountPlan, options: Namespace) -> str:
     """Make the command that carries out a plan. Each of these options changes the digest."""
     from enforcer.umount.plan import shown
 
     words = [f"--{name}" for name in ("release", "migrate") if getattr(options, name)]
-    words += [f"--wait={options.wait:g}"] * (options.wait != _USUAL_WAIT_S)
+    words += [f"--wait={options.wait:g}"] * (options.wait != _DEFAULT_WAIT_S)
     return shown(("enforcer", "umount", *words, f"--confirm={plan.digest}", "--", options.target))
 
 
-def _plan(options: Namespace) -> _Planned:
+def _plan(options: Namespace) -> _PlannedUmount:
     from enforcer.umount import places, planner
-    from enforcer.umount.plan import Plan
-    from enforcer.umount.stacks_below import Below, Stacks, unmounted
+    from enforcer.umount.plan import UmountPlan
+    from enforcer.umount.stacks_below import ReleaseTarget, StacksBelow, unmounted_target
 
     scene = _scene()
-    subject = uses.subject(options.target, scene.mounts, scene.root)
-    site = ThisSite(Client(options.socket), scene.root)
-    if options.release and (below := unmounted(options.target, subject, scene, site)):
-        stacks = Stacks(below, site, options.wait, scene.root)
-        return _Planned(Plan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
-    tops = places.of(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
-    plan = planner.make(tops, scene, planner.Wish(options.wait, options.migrate))
+    subject = uses.resolve_subject(options.target, scene.mounts, scene.root)
+    site = LocalReleaseSite(ControlClient(options.socket), scene.root)
+    if options.release and (below := unmounted_target(options.target, subject, scene, site)):
+        stacks = StacksBelow(below, site, options.wait, scene.root)
+        return _PlannedUmount(UmountPlan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
+    tops = places.find(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
+    plan = planner.make(tops, scene, planner.UmountOptions(options.wait, options.migrate))
     if not options.release:
-        return _Planned(plan, tops)
-    stacks = Stacks(Below.of_mounts(tops, scene), site, options.wait, scene.root)
-    return _Planned(replace(plan, release=stacks.plan(scene)), tops, stacks)
+        return _PlannedUmount(plan, tops)
+    stacks = StacksBelow(ReleaseTarget.from_mounts(tops, scene), site, options.wait, scene.root)
+    return _PlannedUmount(replace(plan, release=stacks.plan(scene)), tops, stacks)
 
 
-def _mention(planned: _Planned, options: Namespace) -> _Mention:
-    """Say what would keep the lease; nothing if the daemon does not answer, because an umount needs none."""
-    from enforcer.umount.stacks_below import Below, Stacks
+def _find_lease_keepers(planned: _PlannedUmount, options: Namespace) -> _LeaseKeepers:
+    """Find what would keep the lease.
+
+    It finds nothing if the daemon does not answer, because an umount needs no daemon.
+    """
+    from enforcer.umount.stacks_below import ReleaseTarget, StacksBelow
 
     if planned.stacks:
-        return _Mention()
+        return _LeaseKeepers()
     scene = _scene()
-    below = Below.of_mounts(planned.tops, scene)
+    below = ReleaseTarget.from_mounts(planned.tops, scene)
     with contextlib.suppress(EnforcerError):
         if not below.is_plain(scene.root):
-            site = ThisSite(Client(options.socket, timeout=_MENTION_S), scene.root)
-            stacks = Stacks(below, site, options.wait, scene.root)
+            site = LocalReleaseSite(ControlClient(options.socket, timeout=_DAEMON_TIMEOUT_S), scene.root)
+            stacks = StacksBelow(below, site, options.wait, scene.root)
             found = stacks.plan(scene)
             keeps = (*(f"{layer} still runs" for layer in found.layers), *found.keeps)
-            return _Mention(keeps, tuple(stacks.later(found)))
-    return _Mention()
+            return _LeaseKeepers(keeps, tuple(stacks.later_commands(found)))
+    return _LeaseKeepers()
 
 
-def _scene() -> Scene:
-    from enforcer.umount.planner import Scene
+def _scene() -> MountSnapshot:
+    from enforcer.umount.planner import MountSnapshot
 
     pids, mounts = uses.processes_and_mounts(Path("/"))
-    return Scene(mounts, pids)
+    return MountSnapshot(mounts, pids)
 
 
-def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output: Output) -> int:
+def _execute(planned: _PlannedUmount, keepers: _LeaseKeepers, options: Namespace, output: Output) -> int:
     from enforcer.umount import planner
-    from enforcer.umount.carry_out import Outcome, Run, leave_directory
+    from enforcer.umount.carry_out import PlanExecutor, UmountOutcome, leave_directory
 
-    def tell(text: str) -> None:
+    def report(text: str) -> None:
         if not options.json:
             with contextlib.suppress(OSError):  # the terminal may be gone; what was begun is brought to its end
                 output.line(text)
@@ -153,74 +159,76 @@ def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output:
     leave_directory()
     if stacks:
         stacks.note_lines()
-    with _noted_signals() as came:
-        run = Run(tell, lambda: bool(came), lambda: planner.who(tops, _scene()))
-        outcome = run.carry_out(plan) if tops else Outcome()
+    with _deferred_signals() as received:
+        run = PlanExecutor(report, lambda: bool(received), lambda: planner.find_blockers(tops, _scene()))
+        outcome = run.carry_out(plan) if tops else UmountOutcome()
         alive = planner.still_alive(tops, _scene()) if tops and not outcome.why else ()
         if tops and not outcome.why:
-            tell(f"{plan.target} is unmounted")
+            report(f"{plan.target} is unmounted")
         released = None
         if stacks and plan.release and not outcome.why:
-            released = stacks.carry_out(plan.release, _scene, tell, lambda: bool(came))
+            released = stacks.carry_out(plan.release, _scene, report, lambda: bool(received))
     is_kept = bool(released and released.keeps)
     if options.json:
-        result = {**_outcome(outcome), "still_alive": alive, **_released(released)}
-        output.json({"schema": 1, **as_json(plan, mention.keeps), "outcome": result})
+        result = {**_outcome_as_json(outcome), "still_alive": alive, **_release_as_json(released)}
+        output.json({"schema": 1, **as_json(plan, keepers.keeps), "outcome": result})
         return Exit.FAILURE if outcome.why or is_kept else Exit.OK
     if outcome.why:
         for user in outcome.users:
-            tell(f"in the way: {user}")
+            report(f"in the way: {user}")
         for command in outcome.left:
-            tell(f"still to be done: {command}")
-        raise EnforcerError(f"{plan.target} is not unmounted: {outcome.why}", hint=_after(outcome))
+            report(f"still to be done: {command}")
+        raise EnforcerError(f"{plan.target} is not unmounted: {outcome.why}", hint=_undo_hint(outcome))
     if released is None or is_kept:
-        for each in (*alive, *(released.keeps if released else mention.keeps)):
-            tell(f"but its lease stays here for now: {each}")
+        for each in (*alive, *(released.keeps if released else keepers.keeps)):
+            report(f"but its lease stays here for now: {each}")
     else:
-        tell("its lease is released" if plan.release and plan.release.resources else "this node holds no lease for it")
-    for command in mention.commands:
-        tell(f"to release it: {command}")
-    for command in stacks.mounts_again() if stacks and not is_kept else ():
-        tell(f"to mount it again, on any node: {command}")
+        report(
+            "its lease is released" if plan.release and plan.release.resources else "this node holds no lease for it"
+        )
+    for command in keepers.commands:
+        report(f"to release it: {command}")
+    for command in stacks.remount_commands() if stacks and not is_kept else ():
+        report(f"to mount it again, on any node: {command}")
     for command in outcome.left:
-        tell(f"to undo it: {command}")
+        report(f"to undo it: {command}")
     if stacks and released and is_kept:
-        left = f": {some(released.leases)}" if released.leases else ""
-        hint = f"end that, and then: {stacks.again(options.target)}"
+        left = f": {format_names(released.leases)}" if released.leases else ""
+        hint = f"end that, and then: {stacks.retry_commands(options.target)}"
         raise EnforcerError(f"the lease of {plan.target} is not released{left}", hint=hint)
     return Exit.OK
 
 
-def _after(outcome: Outcome) -> str:
+def _undo_hint(outcome: UmountOutcome) -> str:
     if outcome.left:
         return "not everything runs again: see the commands above"
     return "what was stopped runs again" if outcome.undone else "nothing was stopped"
 
 
 @contextlib.contextmanager
-def _noted_signals() -> Iterator[list[int]]:
-    """Signals that would end this process are noted instead."""
-    came: list[int] = []
+def _deferred_signals() -> Iterator[list[int]]:
+    """Collect the signals that would end this process, instead of acting on them."""
+    received: list[int] = []
     noted = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
-    before = {number: signal.signal(number, lambda each, _: came.append(each)) for number in noted}
+    before = {number: signal.signal(number, lambda each, _: received.append(each)) for number in noted}
     try:
-        yield came
+        yield received
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
 
 
-def _show(plan: Plan, mention: _Mention, options: Namespace, output: Output) -> None:
+def _show(plan: UmountPlan, keepers: _LeaseKeepers, options: Namespace, output: Output) -> None:
     if options.json:
-        output.json({"schema": 1, **as_json(plan, mention.keeps), "outcome": None})
+        output.json({"schema": 1, **as_json(plan, keepers.keeps), "outcome": None})
         return
-    for line in as_text(plan, mention.keeps):
+    for line in as_text(plan, keepers.keeps):
         output.line(line)
     sys.stdout.flush()
 
 
-def as_text(plan: Plan, mentioned: Sequence[str] = ()) -> Iterator[str]:
-    """Yield the plan for people. ``mentioned``: what keeps the lease, for a plan without a release."""
+def as_text(plan: UmountPlan, lease_keepers: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the plan as text. ``lease_keepers`` is what keeps the lease, for a plan without a release."""
     from enforcer.umount.plan import shown
 
     yield f"To {' and '.join(['unmount'] * bool(plan.steps) + ['release'] * bool(plan.release))} {plan.target}:"
@@ -232,17 +240,17 @@ def as_text(plan: Plan, mentioned: Sequence[str] = ()) -> Iterator[str]:
             "  then wait until its lease is released" if plan.release.resources else "  this node holds no lease for it"
         )
     yield from (f"  not seen: {each}" for each in plan.notes)
-    if plan.in_the_way:
+    if plan.blockers:
         yield "It cannot be done while these are in the way:"
-        yield from (f"  {each}" for each in plan.in_the_way)
-    if keeps := plan.release.keeps if plan.release else mentioned:
+        yield from (f"  {each}" for each in plan.blockers)
+    if keeps := plan.release.keeps if plan.release else lease_keepers:
         yield "As things are now, its lease will stay here:"
         yield from (f"  {each}" for each in keeps)
         yield from () if plan.release else ["  --release also stops the layers that are unused"]
     yield f"plan {plan.digest}"
 
 
-def as_json(plan: Plan, mentioned: Sequence[str] = ()) -> dict[str, object]:
+def as_json(plan: UmountPlan, lease_keepers: Sequence[str] = ()) -> dict[str, object]:
     """Make the form that enforcer(8) describes."""
     return {
         "target": plan.target,
@@ -251,20 +259,20 @@ def as_json(plan: Plan, mentioned: Sequence[str] = ()) -> dict[str, object]:
             {"command": step.command, "within_s": step.within_s, "affects": step.affects, "undo": step.undo}
             for step in plan.all_steps
         ],
-        "in_the_way": plan.in_the_way,
+        "in_the_way": plan.blockers,
         "unseen": plan.notes,
-        "keeps_lease": plan.release.keeps if plan.release else mentioned,
+        "keeps_lease": plan.release.keeps if plan.release else lease_keepers,
     }
 
 
-def _released(released: Released | None) -> dict[str, object]:
+def _release_as_json(released: ReleaseResult | None) -> dict[str, object]:
     if released is None:
         return {}
-    told = {"stopped": released.done, "leases_left": released.leases, "keeps_lease": released.keeps}
-    return {"released": not released.keeps, **told}
+    details = {"stopped": released.done, "leases_left": released.leases, "keeps_lease": released.keeps}
+    return {"released": not released.keeps, **details}
 
 
-def _outcome(outcome: Outcome) -> dict[str, object]:
+def _outcome_as_json(outcome: UmountOutcome) -> dict[str, object]:
     return {
         "unmounted": not outcome.why,
         "why": outcome.why,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer unlock``: switch off, for a while, what protects the gate from root. It needs no daemon."""
+"""The command ``unlock``: briefly switch off the gate's protection from root. It needs no daemon."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ def run(options: Namespace, output: Output) -> int:
     if os.geteuid():
         raise PermissionRefused("only root may switch the protection off", hint="sudo enforcer unlock")
     seconds = math.ceil(options.minutes * 60)
-    chosen = settings.for_repair(options.config, only_if_pinned=True)
-    protection.unlock(Path(chosen.paths.bpffs), seconds)
-    said = (
+    config = settings.load_for_repair(options.config, only_if_pinned=True)
+    protection.unlock(Path(config.paths.bpffs), seconds)
+    message = (
         f"the protection is off for {options.minutes:g} min; the policy still holds"
         if seconds
         else "the unlock is over"
     )
-    syslog.syslog(syslog.LOG_AUTHPRIV | syslog.LOG_WARNING, f"enforcer unlock: {said}")
-    recorded.note(chosen, "enforcer unlock", f"enforcer unlock: {said}", {"unlocked_s": seconds})
+    syslog.syslog(syslog.LOG_AUTHPRIV | syslog.LOG_WARNING, f"enforcer unlock: {message}")
+    recorded.record_command(config, "enforcer unlock", f"enforcer unlock: {message}", {"unlocked_s": seconds})
     if options.json:
         output.json({"schema": 1, "unlocked_s": seconds})
     else:
-        output.line(said)
+        output.line(message)
     return Exit.OK

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer uses PATH|DEVICE``: who is in the way of an umount. It needs no daemon."""
+"""The command ``uses PATH|DEVICE``: list what blocks an umount. It needs no daemon."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
 
 if TYPE_CHECKING:
-    from enforcer.umount.users.answer import Answer, MountPoint, OwnerUse
-    from enforcer.umount.users.subject import Mounts, Subject
+    from enforcer.umount.users.answer import MountPoint, OwnerUse, UseReport
+    from enforcer.umount.users.subject import NamespaceMounts, UseSubject
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -22,48 +22,51 @@ def run(options: Namespace, output: Output) -> int:
 
     root = Path("/")
     pids, mounts = processes_and_mounts(root)
-    answer = answers.find_uses(subject(options.subject, mounts, root), mounts, pids, root)
+    answer = answers.find_uses(resolve_subject(options.subject, mounts, root), mounts, pids, root)
     if options.json:
         output.json({"schema": 1, **as_json(answer)})
     else:
         for line in as_text(answer):
             output.line(line)
-    return Exit.NO_PERMISSION if answer.may_not_look else Exit.OK
+    return Exit.NO_PERMISSION if answer.needs_root else Exit.OK
 
 
-def processes_and_mounts(root: Path) -> tuple[tuple[int, ...], Mounts]:
-    """All processes, and the mounts of all namespaces that they live in. Raises EnforcerError."""
+def processes_and_mounts(root: Path) -> tuple[tuple[int, ...], NamespaceMounts]:
+    """Return all processes, and the mounts of all their namespaces. Raises EnforcerError."""
     from enforcer.umount.users.answer import pids_of
     from enforcer.umount.users.namespaces import read_all
-    from enforcer.umount.users.subject import Mounts
+    from enforcer.umount.users.subject import NamespaceMounts
 
     try:
         pids = pids_of(root / "proc")
     except OSError as error:
         raise EnforcerError(f"/proc cannot be read: {error.strerror}", hint="mount -t proc proc /proc") from None
-    return pids, Mounts(read_all(root / "proc", pids))
+    return pids, NamespaceMounts(read_all(root / "proc", pids))
 
 
-def subject(typed: str, mounts: Mounts, root: Path) -> Subject:
-    """A path if it looks like one or is one, or else a device by any of its names. Raises EnforcerError."""
+def resolve_subject(typed: str, mounts: NamespaceMounts, root: Path) -> UseSubject:
+    """Resolve a name as a path if it looks like one or is one, or else as a device.
+
+    Any name of a device will do. Raises EnforcerError.
+    """
     from enforcer.umount.users.lookup import look_up
-    from enforcer.umount.users.subject import Subject, by_path
+    from enforcer.umount.users.subject import UseSubject, by_path
 
     if typed.startswith(("/", "./", "../")) or typed in (".", ".."):
         return by_path(os.fsencode(typed), mounts)
     served = {mount.dev for mount in mounts.own if ":" in typed and mount.source == os.fsencode(typed)}
     if served:  # server:/export, as umount(8) takes it too
-        return Subject(frozenset(served))
+        return UseSubject(frozenset(served))
     from enforcer.cli.planning import find_device, this_node
     from enforcer.settings import Settings, load
 
-    for path in find_device.paths(typed):
+    for path in find_device.candidate_paths(typed):
         try:
             device = look_up(os.fsencode(path)).device
         except (OSError, ValueError):
             continue
         if device is not None:
-            return Subject(frozenset(), frozenset({device}))
+            return UseSubject(frozenset(), frozenset({device}))
     try:
         return by_path(os.fsencode(typed), mounts)
     except EnforcerError:
@@ -73,11 +76,11 @@ def subject(typed: str, mounts: Mounts, root: Path) -> Subject:
     except EnforcerError:
         settings = Settings()
     found = find_device.find(typed, this_node.devices(root, settings), root)
-    return Subject(frozenset(), frozenset({found.dev}))
+    return UseSubject(frozenset(), frozenset({found.dev}))
 
 
-def as_json(answer: Answer) -> dict[str, object]:
-    """The form that enforcer(8) describes."""
+def as_json(answer: UseReport) -> dict[str, object]:
+    """Return the answer in the form that enforcer(8) describes."""
     return {
         "filesystems": [str(dev) for dev in sorted(answer.subject.filesystems)],
         "devices": [str(dev) for dev in sorted(answer.subject.devices)],
@@ -91,9 +94,9 @@ def as_json(answer: Answer) -> dict[str, object]:
             }
             for use in answer.owners
         ],
-        "mounts": [_place(mount) for mount in answer.mounts],
-        "below": [_place(mount) for mount in answer.below],
-        "stacked": [_place(mount) for mount in answer.stacked],
+        "mounts": [_mount_as_json(mount) for mount in answer.mounts],
+        "below": [_mount_as_json(mount) for mount in answer.below],
+        "stacked": [_mount_as_json(mount) for mount in answer.stacked],
         "kernel": [
             {"kind": str(use.kind), "name": use.name, "detail": use.detail, "remedy": use.remedy}
             for use in answer.kernel
@@ -105,7 +108,7 @@ def as_json(answer: Answer) -> dict[str, object]:
     }
 
 
-_NAMED = 3  # owners of mount namespaces in one line
+_MAX_NAMESPACES_SHOWN = 3  # owners of mount namespaces in one line
 
 #: Keys of ``--json``, and what they count.
 _COUNTS = (
@@ -120,7 +123,7 @@ _COUNTS = (
 )
 
 
-def _place(mount: MountPoint) -> dict[str, object]:
+def _mount_as_json(mount: MountPoint) -> dict[str, object]:
     return {
         "path": mount.path,
         "fstype": mount.fstype,
@@ -130,25 +133,28 @@ def _place(mount: MountPoint) -> dict[str, object]:
     }
 
 
-def as_text(answer: Answer) -> list[str]:
-    """Owners first: they are what can be stopped."""
-    lines = list(_places(answer.mounts, ""))
+def as_text(answer: UseReport) -> list[str]:
+    """Format the answer as lines. Owners come first, because they can be stopped."""
+    lines = list(_mount_lines(answer.mounts, ""))
     if answer.subject.as_typed:
         lines.append(f"links in {answer.subject.as_typed} were not followed: its filesystem would have to answer")
-    uses = [f"{use.owner}: {_what(use)}" for use in answer.owners]
-    uses += [*_places(answer.below, " is mounted below it"), *_places(answer.stacked, " stands on it")]
+    uses = [f"{use.owner}: {_describe_use(use)}" for use in answer.owners]
+    uses += [*_mount_lines(answer.below, " is mounted below it"), *_mount_lines(answer.stacked, " stands on it")]
     uses += [str(use) for use in (*answer.kernel, *answer.needs)]
     lines += [f"  {use}" for use in uses]
     if answer.unnamed:
-        lines.append(f"  {_many(len(answer.unnamed), 'use')} that cannot be named:")
+        lines.append(f"  {_counted(len(answer.unnamed), 'use')} that cannot be named:")
         lines += [f"    {each}" for each in answer.unnamed]
     elif not uses and (answer.subject.filesystems or not answer.mounts):
         lines.append("  nothing was found that uses it")
     return lines + [f"not seen: {each}" for each in answer.unseen]
 
 
-def _places(mounts: Iterable[MountPoint], relation: str) -> Iterator[str]:
-    """One line for each place. Most services have a mount namespace of their own, with a copy of each mount."""
+def _mount_lines(mounts: Iterable[MountPoint], relation: str) -> Iterator[str]:
+    """Yield one line for each mount point.
+
+    Most services have a mount namespace of their own, with a copy of each mount.
+    """
     places: dict[tuple[str, str, str], list[str]] = {}
     for mount in mounts:
         places.setdefault((mount.path, mount.fstype, mount.source), []).append(mount.within)
@@ -156,15 +162,15 @@ def _places(mounts: Iterable[MountPoint], relation: str) -> Iterator[str]:
         others = list(dict.fromkeys(filter(None, all_within)))
         line = f"{path}: {fstype} of {source}{relation}"
         if others:
-            more = f" and {len(others) - _NAMED} more" if len(others) > _NAMED else ""
+            more = f" and {len(others) - _MAX_NAMESPACES_SHOWN} more" if len(others) > _MAX_NAMESPACES_SHOWN else ""
             too = "also" if "" in all_within else "only"
-            line += f", {too} in the mount namespace of {', '.join(others[:_NAMED])}{more}"
+            line += f", {too} in the mount namespace of {', '.join(others[:_MAX_NAMESPACES_SHOWN])}{more}"
         yield line
 
 
-def _what(use: OwnerUse) -> str:
-    """``14 processes, 3 files open for writing``."""
-    parts = [_many(len(use.processes), "process", "es")]
+def _describe_use(use: OwnerUse) -> str:
+    """Describe one owner's use, as in ``14 processes, 3 files open for writing``."""
+    parts = [_counted(len(use.processes), "process", "es")]
     forms = (
         ("writing", "{} open for writing", "file"),
         ("reading", "{} open for reading", "file"),
@@ -177,11 +183,11 @@ def _what(use: OwnerUse) -> str:
     )
     for field, form, noun in forms:
         if count := use.count(field):
-            parts.append(form.format(_many(count, noun)))
+            parts.append(form.format(_counted(count, noun)))
     return ", ".join(parts)
 
 
-def _many(count: int, noun: str, ending: str = "s") -> str:
+def _counted(count: int, noun: str, ending: str = "s") -> str:
     if count == 1:
         return f"1 {noun}"
     return f"{count} {noun.removesuffix('y')}ies" if noun.endswith("y") else f"{count} {noun}{ending}"

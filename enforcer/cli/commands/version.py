@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer version``."""
+"""The command ``version``: print the version."""
 
 from __future__ import annotations
 

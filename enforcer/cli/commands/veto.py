@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer veto clear DEVICE``: end a veto by a mark, once the machine that caused it is off."""
+"""The command ``veto clear DEVICE``: end a mark's veto, once the machine that caused it is off."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import time
 from argparse import Namespace
 
 from enforcer.cli.planning.find_device import find_among
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
@@ -16,7 +16,7 @@ from enforcer.util.json_fields import mappings, texts
 
 
 def run(options: Namespace, output: Output) -> int:
-    client = Client(options.socket)
+    client = ControlClient(options.socket)
     device = find_among(options.device, mappings(client.ask("who"), "devices"))
     request = {"resources": [*map(str, device.resources)]}
     data = client.ask("veto-clear", request)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer who [--cluster] [DEVICE|NAME]``: who holds what, as the store tells it and as this node's kernel sees it.
+"""The command ``who``: show the holders of leases, according to the store and this node's kernel.
 
 With a name, every layer of the devices that it means is shown side by side, the disks themselves included. That takes a
 few seconds where a mark on a disk has to be watched, so without a name only the keys of reserved LUNs are read.
@@ -10,22 +10,22 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Mapping
 
-from enforcer.cli.doubt import doubt
-from enforcer.frontend.control_client import Client
+from enforcer.cli.doubt import uncertainty_reason
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 from enforcer.util.plural import counted
 
-WATCH_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
+DISK_READ_TIMEOUT_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
 
 
 def run(options: Namespace, output: Output) -> int:
     if options.cluster:
-        return _cluster(options, output)
-    data = dict(Client(options.socket).ask("who"))
-    tells_keys = data.pop("tells_keys", False)
+        return _show_cluster_mounts(options, output)
+    data = dict(ControlClient(options.socket).ask("who"))
+    reports_keys = data.pop("tells_keys", False)
     from enforcer.cli.views.leased_pools import leased_pools, pools_of
 
     pools = leased_pools(data)
@@ -35,73 +35,78 @@ def run(options: Namespace, output: Output) -> int:
         if group and not options.json:
             from enforcer.cli.views import group_table, narrow
 
-            narrow.draw(output, group_table.drawn(group))
+            narrow.draw(output, group_table.render(group))
             return Exit.OK
         data |= {"group": group} if group else {}
         if not group and not data["leases"] and not data["devices"] and not data["nodes"]:
-            _raise_if_in_doubt(data, options.name)
+            _raise_if_uncertain(data, options.name)
             raise EnforcerError(
                 f"nothing is known of {for_terminal(options.name)}",
                 hint="enforcer who, without a name, shows everything",
             )
     if options.name and data["devices"]:
         devices = [text(device, "dev") for device in mappings(data, "devices")]
-        told = Client(options.socket, timeout=WATCH_S).ask("layers", {"devices": devices})
-        more = [line for each in mappings(told, "layers") for line in texts(each, "disagreements")]
-        if number(told, "left_out"):
-            left_out = counted(number(told, "left_out"), "more device was", "more devices were")
+        answer = ControlClient(options.socket, timeout=DISK_READ_TIMEOUT_S).ask("layers", {"devices": devices})
+        more = [line for each in mappings(answer, "layers") for line in texts(each, "disagreements")]
+        if number(answer, "left_out"):
+            left_out = counted(number(answer, "left_out"), "more device was", "more devices were")
             more.append(f"{left_out} not inspected: name one of them")
-        said = dict.fromkeys((*texts(data, "disagreements"), *more))
-        data = {**data, "layers": list(mappings(told, "layers")), "disagreements": list(said)}
-    if options.name and (why := doubt(data)):
+        messages = dict.fromkeys((*texts(data, "disagreements"), *more))
+        data = {**data, "layers": list(mappings(answer, "layers")), "disagreements": list(messages)}
+    if options.name and (why := uncertainty_reason(data)):
         data |= {"doubt": why, "disagreements": [*texts(data, "disagreements"), why]}
     chosen = {str(pool.resource) for lease in mappings(data, "leases") for pool in pools_of(lease)}
     data |= {"pools": found} if (found := [pool for pool in pools if pool["resource"] in chosen]) else {}
-    data |= {"reservations": _reservations(options, data)} if tells_keys else {}
+    data |= {"reservations": _reservations(options, data)} if reports_keys else {}
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
     from enforcer.cli.views import layer_table, narrow, render
 
-    narrow.draw(output, layer_table.drawn(data) if data.get("layers") else render.who_tables(data))
+    narrow.draw(output, layer_table.render(data) if data.get("layers") else render.who_tables(data))
     return Exit.OK
 
 
-def _raise_if_in_doubt(data: Mapping[str, object], name: str) -> None:
-    """Without the store, a name that is not found may still be in use on another node."""
-    if why := doubt(data):
+def _raise_if_uncertain(data: Mapping[str, object], name: str) -> None:
+    """Raise if the leases are unknown: a name that is not found may then be in use on another node."""
+    if why := uncertainty_reason(data):
         raise EnforcerError(f"cannot look up {for_terminal(name)}: {why}", hint="enforcer status")
 
 
 def _reservations(options: Namespace, data: Mapping[str, object]) -> list[Mapping[str, object]]:
-    """The keys of all LUNs that nodes have reserved, or of those that were selected by a name."""
+    """Return the keys of all reserved LUNs, or of those that a name selects."""
     resources = [r for device in mappings(data, "devices") for r in texts(device, "resources")]
     resources += [text(lease, "resource") for lease in mappings(data, "leases")]
     fields = {"luns": sorted({r.partition("/")[0] for r in resources})} if options.name else {}
-    return list(mappings(Client(options.socket, timeout=WATCH_S).ask("reservations", fields), "reservations"))
+    return list(
+        mappings(ControlClient(options.socket, timeout=DISK_READ_TIMEOUT_S).ask("reservations", fields), "reservations")
+    )
 
 
 def _group(options: Namespace, *, known: bool) -> Mapping[str, object]:
-    """The group that is asked for, if any. If it cannot be read, devices that are ``known`` are shown instead."""
+    """Return the volume group that the name asks for, if any.
+
+    If it cannot be read, devices that are ``known`` are shown instead.
+    """
     if not options.name.lower().startswith("vg:"):
         return {}
     try:
-        return Client(options.socket, timeout=WATCH_S).ask("group", {"name": options.name[3:]})
+        return ControlClient(options.socket, timeout=DISK_READ_TIMEOUT_S).ask("group", {"name": options.name[3:]})
     except EnforcerError:
         if known:
             return {}
         raise
 
 
-def _cluster(options: Namespace, output: Output) -> int:
-    """What every node has mounted, or what of it concerns a name."""
+def _show_cluster_mounts(options: Namespace, output: Output) -> int:
+    """Show what every node has mounted, or the part of it that concerns a name."""
     from enforcer.cli.views import mount_table, narrow
 
-    data = Client(options.socket).ask("cluster-mounts")
+    data = ControlClient(options.socket).ask("cluster-mounts")
     if options.name:
         data = mount_table.select(data, options.name)
         if not data["nodes"]:
-            _raise_if_in_doubt(data, options.name)
+            _raise_if_uncertain(data, options.name)
             raise EnforcerError(
                 f"no node has {for_terminal(options.name)} mounted",
                 hint="enforcer who --cluster, without a name, shows everything",
@@ -109,28 +114,28 @@ def _cluster(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
     else:
-        narrow.draw(output, mount_table.drawn(data))
+        narrow.draw(output, mount_table.render(data))
     return Exit.OK
 
 
 def select(data: Mapping[str, object], name: str) -> dict[str, object]:
-    """The part of the answer that concerns a device, a LUN, a pool, or a node."""
+    """Return the part of the answer that concerns a device, a LUN, a pool, or a node."""
     from enforcer.cli.views.leased_pools import pools_of
-    from enforcer.model.disks.resource import ResourceId, Resources
+    from enforcer.model.disks.resource import ResourceId, ResourceSet
     from enforcer.model.lease_names import name_of
     from enforcer.policy.checks import spellings
 
-    devices = _devices(data, name)
+    devices = _matching_devices(data, name)
     resources = [ResourceId.parse(r) for device in devices for r in texts(device, "resources")]
-    resources += map(ResourceId.parse, spellings.meaning(name).surely)
-    meant = Resources(resources)
+    resources += map(ResourceId.parse, spellings.interpret_mask(name).surely)
+    wanted = ResourceSet(resources)
     leases = [
         lease
         for lease in mappings(data, "leases")
         if name in (text(mapping(lease, "holder"), "node"), name_of(ResourceId.parse(text(lease, "resource"))))
         or text(mapping(lease, "facts"), "target") in {name, name.rstrip("/")} - {""}
         or any(name in (pool.name, pool.id, str(pool.resource)) for pool in pools_of(lease))
-        or meant.meet(ResourceId.parse(text(lease, "resource")))
+        or wanted.overlaps(ResourceId.parse(text(lease, "resource")))
     ]
     luns = {resource.lun for resource in resources}
     nodes = [
@@ -147,11 +152,14 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     return found | {"disagreements": [text(each, "message") for each in about], "disagreements_about": about}
 
 
-def _devices(data: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
-    """The devices that a name means: as ``who`` prints it, as a rule takes it, or as a link or tag leads to it."""
+def _matching_devices(data: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
+    """List the devices that a name means.
+
+    It may be a name that ``who`` prints, one that a rule takes, or a link or tag.
+    """
     from fnmatch import fnmatchcase
 
-    from enforcer.cli.planning.find_device import number_behind
+    from enforcer.cli.planning.find_device import device_number
     from enforcer.policy.checks import spellings
 
     devices = [(device, _names(device)) for device in mappings(data, "devices")]
@@ -159,13 +167,13 @@ def _devices(data: Mapping[str, object], name: str) -> list[Mapping[str, object]
         return found
     if any(text(node, "node") == name for node in mappings(data, "nodes")):
         return []  # a volume may be called as a node is
-    for masks in spellings.masks((name,)):
+    for masks in spellings.expand_masks((name,)):
         if found := [device for device, names in devices if any(fnmatchcase(x, m) for x in names for m in masks)]:
             return found
     if name.startswith("/") and not name.startswith("/dev/"):
         return []  # a mount point, which may hang
     try:
-        dev = str(number_behind(name))
+        dev = str(device_number(name))
     except EnforcerError:
         return []
     return [device for device, _ in devices if text(device, "dev") == dev]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The check of ``enforcer doctor`` for SELinux: whether confined callers can ask the daemon."""
+"""The SELinux check of ``doctor``: confined callers must be able to ask the daemon."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ _REMEDY = "if its journal then says that the label failed, allow it in the SELin
 
 
 def finding(run_dir: Path, mounts: Path = mountinfo.OWN) -> tuple[bool, str, str] | None:
-    """Whether all is in order, what was found, and the remedy. None on a machine without an SELinux policy."""
-    policy = selinux.loaded()
+    """Check the upcall mount's label, and return the result, a message and the remedy.
+
+    The result is True if all is in order. It returns None on a machine without an SELinux policy.
+    """
+    policy = selinux.loaded_policy()
     if policy is None:
         return None
     from enforcer.kernel.abi import SERVED, UPCALL

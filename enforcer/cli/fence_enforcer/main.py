@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``fence_enforcer``: has the local daemon evict a node from the reserved LUNs.
+"""The fence agent ``fence_enforcer``: the local daemon evicts a node from the reserved LUNs.
 
 The rules for agents are in doc/FenceAgentAPI.md of ClusterLabs/fence-agents. Without arguments, the parameters are
 lines of ``name=value`` on the standard input. Exit status 2 means that the node is off, so every failure gives 1.
@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from enforcer import __version__
 from enforcer.cli.fence_enforcer.metadata import METADATA
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.paths import control_socket
 from enforcer.util.argparser import Parser
 from enforcer.util.errors import EnforcerError, UsageError
@@ -24,7 +24,7 @@ from enforcer.util.json_fields import texts
 NAME = "fence_enforcer"
 ACTIONS = ("off", "on", "status", "monitor", "metadata", "validate-all")
 OK, FAILED, IS_OFF = 0, 1, 2
-ANSWER_S = 600.0  # the cluster manager has its own time limit
+DAEMON_TIMEOUT_S = 600.0  # the cluster manager has its own time limit
 
 
 class _Parser(Parser):
@@ -33,10 +33,10 @@ class _Parser(Parser):
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit status."""
+    """Run the agent, and return the exit status."""
     words = sys.argv[1:] if arguments is None else arguments
     try:
-        return _act(_of_flags(words) if words else _of_lines(sys.stdin or ()))
+        return _run_action(_parse_flags(words) if words else _parse_lines(sys.stdin or ()))
     except KeyboardInterrupt:
         return INTERRUPTED
     except (EnforcerError, OSError, UnicodeError) as error:
@@ -45,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return FAILED
 
 
-def _of_flags(words: Sequence[str]) -> dict[str, str]:
+def _parse_flags(words: Sequence[str]) -> dict[str, str]:
     parser = _Parser(
         prog=NAME,
         description="Evict a node from the LUNs that mount-enforcer reserves.",
@@ -58,19 +58,19 @@ def _of_flags(words: Sequence[str]) -> dict[str, str]:
     return vars(parser.parse_args(words))
 
 
-def _of_lines(lines: Iterable[str]) -> dict[str, str]:
-    """Pacemaker adds parameters of its own, so an unknown one is no mistake."""
+def _parse_lines(lines: Iterable[str]) -> dict[str, str]:
+    """Parse ``name=value`` lines. Pacemaker adds parameters, so an unknown one is no error."""
     pairs = (line.partition("=") for line in lines)
     return {name.strip(): value.strip().strip('"') for name, _, value in pairs}
 
 
-def _act(told: Mapping[str, str]) -> int:
-    """Raises EnforcerError."""
-    action = told.get("action", "").lower() or "off"
-    node = told.get("plug") or told.get("port") or told.get("nodename")
+def _run_action(parameters: Mapping[str, str]) -> int:
+    """Run the action that the parameters name. Raises EnforcerError."""
+    action = parameters.get("action", "").lower() or "off"
+    node = parameters.get("plug") or parameters.get("port") or parameters.get("nodename")
     # Pacemaker always gives its own name as nodename. The plug differs only if pcmk_host_map has translated it.
-    target = {"node": node, **({"by_manager": True} if node == told.get("nodename") else {})}
-    client = Client(told.get("socket") or control_socket(), timeout=ANSWER_S)
+    target = {"node": node, **({"by_manager": True} if node == parameters.get("nodename") else {})}
+    client = ControlClient(parameters.get("socket") or control_socket(), timeout=DAEMON_TIMEOUT_S)
     if action not in ACTIONS:
         raise UsageError(f"there is no action {action}", hint=f"choose from {', '.join(ACTIONS)}")
     if action == "metadata":
@@ -88,11 +88,11 @@ def _act(told: Mapping[str, str]) -> int:
         print(f"Status: {'OFF' if off else 'ON'}")
         return IS_OFF if off else OK
     else:
-        _off(client, node, target)
+        _evict(client, node, target)
     return OK
 
 
-def _off(client: Client, node: str, target: Mapping[str, object]) -> None:
+def _evict(client: ControlClient, node: str, target: Mapping[str, object]) -> None:
     answer = client.ask("evict", target)
     if answer.get("open") != {}:
         raise EnforcerError("the daemon's answer proves nothing", hint="are both programs of the same version?")

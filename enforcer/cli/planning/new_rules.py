@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Chooses the rules of a survey that the installed policy lacks, for ``policy generate --new``."""
+"""Choose the rules of a survey that the installed policy lacks, for ``policy generate --new``."""
 
 from __future__ import annotations
 
@@ -8,24 +8,26 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.audit.history.readiness import Trials
-from enforcer.cli.planning.promotion import Promotion, Reason
-from enforcer.cli.planning.sharing import Sharing
-from enforcer.model.findings import some
+from enforcer.audit.history.readiness import ReadinessCollector
+from enforcer.cli.planning.promotion import PromotionPlanner, SkipReason
+from enforcer.cli.planning.sharing import LunSharing
+from enforcer.model.findings import format_names
 from enforcer.policy import parse
 from enforcer.policy.checks import spellings
 from enforcer.policy.editing import generate
-from enforcer.policy.editing.generate import Group
-from enforcer.policy.engine import Facts, guards
-from enforcer.policy.match import any_mask, names_of
+from enforcer.policy.editing.generate import RuleGroup
+from enforcer.policy.engine import PolicyFacts, decide_guard
+from enforcer.policy.match import any_mask_matches, matchable_names
 from enforcer.policy.rules import Implicit, MultiAttached, Policy, RuleMode
 
 _DRAFT = "99-new.toml"
 
 
-def missing(groups: Iterable[Group], policy: Policy, sharing: Sharing) -> tuple[list[Group], list[str]]:
-    """Returns the groups that need a rule, and a sentence for those that lack one and are left out."""
-    unnamed = sharing.without_rule(policy)
+def missing_groups(
+    groups: Iterable[RuleGroup], policy: Policy, sharing: LunSharing
+) -> tuple[list[RuleGroup], list[str]]:
+    """Return the groups that need a rule, and a message for those that lack one but are left out."""
+    unnamed = sharing.luns_without_rule(policy)
     local = unnamed & sharing.local if sharing.seen else set()  # before a second node has joined, any may be shared
     wanted = {glob.escape(lun) for lun in unnamed - local}
     found = []
@@ -40,10 +42,12 @@ def missing(groups: Iterable[Group], policy: Policy, sharing: Sharing) -> tuple[
             # A new rule in mode audit must not take a disk from the rule that has it.
             is_new = luns <= wanted and not _is_named(volume_groups, policy)
             found.append(group if is_new else replace(group, masks=luns & wanted))
-    return found, [f"{some(sorted(local))}: looks local, and no other node reports it"] if local else []
+    return found, [f"{format_names(sorted(local))}: looks local, and no other node reports it"] if local else []
 
 
-def never_looser(groups: Sequence[Group], policy: Policy, sharing: Sharing) -> tuple[list[Group], list[str]]:
+def keep_enforcing(
+    groups: Sequence[RuleGroup], policy: Policy, sharing: LunSharing
+) -> tuple[list[RuleGroup], list[str]]:
     """Let a new rule enforce where a default or a rule does, because in mode audit it would open their disks.
 
     If its promotion would be skipped, a group gets no rule, unless that leases what is refused today and all nodes
@@ -52,23 +56,23 @@ def never_looser(groups: Sequence[Group], policy: Policy, sharing: Sharing) -> t
     if not groups:
         return [], []
     everywhere = _default_enforces(policy, alone=sharing.node.alone)
-    fitted = sharing.by_rule(policy)
+    fitted = sharing.devices_by_rule(policy)
     enforced = [x for rule in policy.rules if rule.mode is RuleMode.ENFORCE for x in fitted.get(rule.id, ())]
     luns = {glob.escape(lun) for device in enforced for lun in sharing.luns(device)}
     contents = {file: Path(file).read_bytes() for file in policy.files}
-    contents[_DRAFT] = generate.more_rules(groups, (rule.id for rule in policy.rules)).encode()
-    draft = parse.of_contents(contents)
-    promotion = Promotion(draft, contents, sharing, Trials(), complete=True)
+    contents[_DRAFT] = generate.more_rules_text(groups, (rule.id for rule in policy.rules)).encode()
+    draft = parse.from_contents(contents)
+    promotion = PromotionPlanner(draft, contents, sharing, ReadinessCollector(), complete=True)
     kept, left_out = [], []
     for group, rule in zip(groups, draft.rules[len(policy.rules) :], strict=True):
         if group.mode is RuleMode.OFF or not (everywhere or luns & group.masks):
             kept.append(group)
-        elif (against := promotion.obstacle(rule)) is None:
+        elif (against := promotion.skip_reason(rule)) is None:
             kept.append(replace(group, mode=RuleMode.ENFORCE))
-        elif against.reason is not Reason.WRITTEN_BY_ALL and _is_refused(group, policy, sharing):
+        elif against.reason is not SkipReason.WRITTEN_BY_ALL and _is_refused(group, policy, sharing):
             kept.append(replace(group, mode=RuleMode.ENFORCE, warnings=[*group.warnings, against.message]))
         else:
-            left_out.append(f"{some(sorted(group.masks))}: {against.message}")
+            left_out.append(f"{format_names(sorted(group.masks))}: {against.message}")
     return kept, left_out
 
 
@@ -77,19 +81,26 @@ def _default_enforces(policy: Policy, *, alone: bool) -> bool:
     return (shared and not alone) or policy.defaults.implicit is Implicit.REFUSE
 
 
-def _is_refused(group: Group, policy: Policy, sharing: Sharing) -> bool:
-    entries = (sharing.guarding(policy, each) for each in sharing.devices if any_mask(group.masks, names_of(each)))
+def _is_refused(group: RuleGroup, policy: Policy, sharing: LunSharing) -> bool:
+    entries = (
+        sharing.guarding(policy, each)
+        for each in sharing.devices
+        if any_mask_matches(group.masks, matchable_names(each))
+    )
     return any(each.guarded and not each.audit for each in entries)
 
 
 def _is_named(volume_groups: set[str], policy: Policy) -> bool:
-    return any(any_mask(spellings.masks(rule.match.device)[0], volume_groups) for rule in policy.rules)
+    return any(any_mask_matches(spellings.expand_masks(rule.match.device)[0], volume_groups) for rule in policy.rules)
 
 
-def _is_exempt(group: Group, policy: Policy, sharing: Sharing) -> bool:
-    """Tell whether a rule in mode off has each device of the group. If it is not attached, the same masks must."""
-    devices = [each for each in sharing.devices if any_mask(group.masks, names_of(each))]
+def _is_exempt(group: RuleGroup, policy: Policy, sharing: LunSharing) -> bool:
+    """Return True if a rule in mode off covers each device of the group.
+
+    If the group is not attached, such a rule must have the same masks.
+    """
+    devices = [each for each in sharing.devices if any_mask_matches(group.masks, matchable_names(each))]
     if not devices:
         return any(rule.mode is RuleMode.OFF and group.masks.issubset(rule.match.device) for rule in policy.rules)
-    entries = (guards(policy, each, Facts(frozenset({"another node"}))) for each in devices)
+    entries = (decide_guard(policy, each, PolicyFacts(frozenset({"another node"}))) for each in devices)
     return all(each.rule and not each.guarded for each in entries)

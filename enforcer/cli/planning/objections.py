@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The disks on which no rule should enforce: all nodes write them by design, two nodes use them at once, or a
-resource of Pacemaker could not start on them.
+"""Find the disks on which no rule should enforce.
 
-``audit ready``, ``doctor`` and ``policy promote`` all ask here.
+All nodes write them by design, two nodes use them at once, or a resource of Pacemaker could not start on them. ``audit
+ready``, ``doctor`` and ``policy promote`` all use this module.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 
 from enforcer.cli.planning import cib, written_by_all
 from enforcer.cli.planning import starts as planning_starts
-from enforcer.cli.planning.this_node import ThisNode
-from enforcer.cli.planning.written_by_all import WrittenByAll
-from enforcer.model.disks.resource import Device, ResourceId, Resources
-from enforcer.policy.engine import Facts, guards
-from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.cli.planning.this_node import NodeSnapshot
+from enforcer.cli.planning.written_by_all import MultiWriterDisk
+from enforcer.model.disks.resource import Device, ResourceId, ResourceSet
+from enforcer.policy.engine import PolicyFacts, decide_guard
+from enforcer.policy.match import MatchResult, match_device, rules_for_device
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.util.errors import EnforcerError
 
@@ -32,7 +32,7 @@ _CONFLICT_REMEDY = (
 )
 
 
-class Cause(StrEnum):
+class ObjectionCause(StrEnum):
     """The evidence against enforcing."""
 
     SETTINGS = "settings"  # this host's own settings or programs show that all nodes write it
@@ -45,7 +45,7 @@ class Cause(StrEnum):
 class Objection:
     """One disk, and why nothing should enforce on it."""
 
-    cause: Cause
+    cause: ObjectionCause
     resources: tuple[str, ...]
     rules: tuple[str, ...]  # the rules and defaults that decide on it, also those that are off
     guarded: bool  # in mode audit or enforce
@@ -56,153 +56,172 @@ class Objection:
 
 @dataclass(frozen=True, slots=True)
 class Objections:
-    """``doubts`` has a sentence for each thing that could not be checked."""
+    """The objections found. ``warnings`` has a message for each thing that could not be checked."""
 
     found: tuple[Objection, ...] = ()
-    doubts: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
-def objections(policy: Policy, node: ThisNode, rule: str = "", disks: DiskAccess | None = None) -> Objections:
-    """Find those against one rule or default, or against all. Headers are read only where it decides."""
+def objections(policy: Policy, node: NodeSnapshot, rule: str = "", disks: DiskAccess | None = None) -> Objections:
+    """Find the objections to one rule or default, or to all.
 
-    def is_meant(device: Device) -> bool:
-        names = _deciders(policy, device, _facts(node, device, shared=True))
+    Headers are read only on the devices that it decides on.
+    """
+
+    def is_relevant(device: Device) -> bool:
+        names = _deciding_rules(policy, device, _facts(node, device, shared=True))
         return rule in names if rule else bool(names)
 
-    search = written_by_all.search(node, disks, is_meant)
-    found = [_by_design(policy, node, each) for each in search.found]
-    told = {resource for each in found for resource in each.resources}
+    search = written_by_all.search(node, disks, is_relevant)
+    found = [_written_by_all_objection(policy, node, each) for each in search.found]
+    reported = {resource for each in found for resource in each.resources}
     for resource, nodes in sorted(node.conflicts.items()):
-        devices = [each for each in _devices_of(node, ResourceId.parse(resource)) if is_meant(each)]
-        if devices and resource not in told:
+        devices = [each for each in _devices_of(node, ResourceId.parse(resource)) if is_relevant(each)]
+        if devices and resource not in reported:
             sentence = (
                 f"{devices[0].name} ({resource}) is in use on {' and '.join(sorted(nodes)) or 'two nodes'} at once"
             )
-            found.append(_held_against(policy, node, devices[0], Cause.CONFLICT, sentence, _CONFLICT_REMEDY))
-    of_cib = in_cib(policy, node, disks)
-    meant = (each for each in (*found, *of_cib.found) if not rule or rule in each.rules)
-    return Objections(tuple(meant), (*search.doubts, *of_cib.doubts))
+            found.append(_make_objection(policy, node, devices[0], ObjectionCause.CONFLICT, sentence, _CONFLICT_REMEDY))
+    from_cib = cib_objections(policy, node, disks)
+    relevant = (each for each in (*found, *from_cib.found) if not rule or rule in each.rules)
+    return Objections(tuple(relevant), (*search.warnings, *from_cib.warnings))
 
 
-def in_cib(policy: Policy, node: ThisNode, disks: DiskAccess | None) -> Objections:
-    """Find those of Pacemaker's resources. A standby may lack the device, and then any rule may be about its disks."""
+def cib_objections(policy: Policy, node: NodeSnapshot, disks: DiskAccess | None) -> Objections:
+    """Find the objections that arise from Pacemaker's resources.
+
+    A standby may lack the device, and then any rule may be about its disks.
+    """
     try:
         configuration = cib.configuration(node)
     except EnforcerError as error:
-        return Objections(doubts=(f"Pacemaker's resources were not checked: {error}",) if node.pacemaker else ())
+        return Objections(warnings=(f"Pacemaker's resources were not checked: {error}",) if node.pacemaker else ())
     if configuration is None:
         return Objections()
-    from enforcer.cluster.pacemaker.obstacles import obstacles
+    from enforcer.cluster.pacemaker.obstacles import find_obstacles
 
-    found, doubts, told = [], [], set[str]()
-    for each in obstacles(configuration.managed, lease_store=not node.alone):
-        told.add(each.resource)
+    found, warnings, reported = [], [], set[str]()
+    for each in find_obstacles(configuration.managed, lease_store=not node.alone):
+        reported.add(each.resource)
         if device := next(cib.devices(node, each.devices), None):
-            found.append(_held_against(policy, node, device, Cause.PACEMAKER, each.sentence, each.remedy))
+            found.append(_make_objection(policy, node, device, ObjectionCause.PACEMAKER, each.sentence, each.remedy))
         elif not each.of_the_store:
-            doubts.append(f"if a rule enforces on its disks, {each.sentence}; {each.remedy}")
+            warnings.append(f"if a rule enforces on its disks, {each.sentence}; {each.remedy}")
         else:
             rules = tuple(rule.id for rule in policy.rules if rule.mode is not RuleMode.OFF)
-            found.append(Objection(Cause.PACEMAKER, (), rules, bool(rules), False, each.sentence, each.remedy))
+            found.append(Objection(ObjectionCause.PACEMAKER, (), rules, bool(rules), False, each.sentence, each.remedy))
     if node.pacemaker and cib.has_program(node, "crm_mon"):
-        starts = planning_starts.Starts(policy, node, cib.named(node, configuration.managed, disks), cib.Pacemaker())
-        found += [_of_start(policy, node, each) for each in starts.unnamed()]
+        starts = planning_starts.StartChecker(
+            policy, node, cib.named_devices(node, configuration.managed, disks), cib.PacemakerQueries()
+        )
+        found += [_start_objection(policy, node, each) for each in starts.unmanaged_disks()]
         try:
-            for refusal in starts.refused(configuration, but=told):
+            for refusal in starts.refused_starts(configuration, skip=reported):
                 if refusal.devices:
-                    found.append(_of_start(policy, node, refusal))
+                    found.append(_start_objection(policy, node, refusal))
                 else:
-                    doubts.append(f"if a rule enforces on its disks, {refusal.sentence}; {refusal.remedy}")
+                    warnings.append(f"if a rule enforces on its disks, {refusal.message}; {refusal.remedy}")
         except EnforcerError as error:
-            doubts.append(f"the starts of Pacemaker's resources were not checked: {error}")
-    return Objections(tuple(found), tuple(doubts))
+            warnings.append(f"the starts of Pacemaker's resources were not checked: {error}")
+    return Objections(tuple(found), tuple(warnings))
 
 
-def _of_start(policy: Policy, node: ThisNode, refusal: planning_starts.Refusal) -> Objection:
+def _start_objection(policy: Policy, node: NodeSnapshot, refusal: planning_starts.StartRefusal) -> Objection:
     rules, enforced = dict[str, None](), False
     for device in refusal.devices:
         facts = _facts(node, device, shared=False)  # each node may have its own disk at the path
-        if (entry := guards(policy, device, facts)).guarded:
-            rules |= dict.fromkeys(_deciders(policy, device, facts))
+        if (entry := decide_guard(policy, device, facts)).guarded:
+            rules |= dict.fromkeys(_deciding_rules(policy, device, facts))
             enforced |= not entry.audit
     resources = tuple(sorted({str(resource) for device in refusal.devices for resource in device.resources}))
-    return Objection(Cause.PACEMAKER, resources, (*rules,), bool(rules), enforced, refusal.sentence, refusal.remedy)
+    return Objection(
+        ObjectionCause.PACEMAKER, resources, (*rules,), bool(rules), enforced, refusal.message, refusal.remedy
+    )
 
 
 def against_logged_rule(
-    policy: Policy | None, node: ThisNode, rule: str, judged: Collection[str], conflicts: Mapping[str, str]
+    policy: Policy | None, node: NodeSnapshot, rule: str, judged: Collection[str], conflicts: Mapping[str, str]
 ) -> Objections:
-    """As :func:`objections`, for a rule of the audit log, which the policy on this machine may lack.
+    """Find the objections to a rule from the audit log, which the local policy may lack.
 
     ``judged``: the resources that it has judged there. ``conflicts``: the time of the last one, by resource.
     """
-    on_record = Resources(map(ResourceId.parse, judged))
+    on_record = ResourceSet(map(ResourceId.parse, judged))
     if policy is None:
-        search = written_by_all.search(node, among=lambda device: any(map(on_record.meet, device.resources)))
-        now = Objections(tuple(_by_design(Policy(), node, each) for each in search.found), tuple(search.doubts))
+        search = written_by_all.search(node, among=lambda device: any(map(on_record.overlaps, device.resources)))
+        now = Objections(
+            tuple(_written_by_all_objection(Policy(), node, each) for each in search.found), tuple(search.warnings)
+        )
     else:
         now = objections(policy, node, rule)
     found = list(now.found)
-    told = {resource for each in found for resource in each.resources}
+    reported = {resource for each in found for resource in each.resources}
     for resource, time in sorted(conflicts.items()):
         devices = _devices_of(node, ResourceId.parse(resource))
         if policy is not None and devices:
-            meant = any(rule in _deciders(policy, each, _facts(node, each, shared=True)) for each in devices)
+            relevant = any(rule in _deciding_rules(policy, each, _facts(node, each, shared=True)) for each in devices)
         else:
-            meant = on_record.meet(ResourceId.parse(resource))
-        if meant and resource not in told:
+            relevant = on_record.overlaps(ResourceId.parse(resource))
+        if relevant and resource not in reported:
             sentence = f"{resource} was in use on two nodes at once at {time}"
             remedy = f"{_CONFLICT_REMEDY}. Once it is over, --since leaves it out"
-            found.append(Objection(Cause.CONFLICT, (resource,), (rule,), True, False, sentence, remedy))
-    return Objections(tuple(found), now.doubts)
+            found.append(Objection(ObjectionCause.CONFLICT, (resource,), (rule,), True, False, sentence, remedy))
+    return Objections(tuple(found), now.warnings)
 
 
-def _exemption(masks: Iterable[str]) -> str:
-    """Say how to keep the gate off a device."""
+def _describe_exemption(masks: Iterable[str]) -> str:
+    """Describe the rule that exempts a device from the gate."""
     return f'keep a rule with mode = "off" for all requests on {json.dumps(list(masks))} before all other rules'
 
 
-def _by_design(policy: Policy, node: ThisNode, disk: WrittenByAll) -> Objection:
+def _written_by_all_objection(policy: Policy, node: NodeSnapshot, disk: MultiWriterDisk) -> Objection:
     if disk.proof:
         remedy = (
-            f"{disk.program} fails if it is refused, so {_exemption(disk.masks)}; enforcer policy generate prints it"
+            f"{disk.program} fails if it is refused, "
+            f"so {_describe_exemption(disk.masks)}; enforcer policy generate prints it"
         )
-        return _held_against(policy, node, disk.device, Cause.SETTINGS, disk.sentence, remedy)
-    remedy = f"if several nodes or their guests write it, {_exemption(disk.masks)}"
-    return _held_against(policy, node, disk.device, Cause.HEADER, disk.sentence, remedy)
+        return _make_objection(policy, node, disk.device, ObjectionCause.SETTINGS, disk.sentence, remedy)
+    remedy = f"if several nodes or their guests write it, {_describe_exemption(disk.masks)}"
+    return _make_objection(policy, node, disk.device, ObjectionCause.HEADER, disk.sentence, remedy)
 
 
-def _held_against(
-    policy: Policy, node: ThisNode, device: Device, cause: Cause, sentence: str, remedy: str
+def _make_objection(
+    policy: Policy, node: NodeSnapshot, device: Device, cause: ObjectionCause, sentence: str, remedy: str
 ) -> Objection:
-    facts = _facts(node, device, shared=cause is not Cause.HEADER)
-    entry = guards(policy, device, facts)
+    facts = _facts(node, device, shared=cause is not ObjectionCause.HEADER)
+    entry = decide_guard(policy, device, facts)
     resources = tuple(map(str, device.resources))
-    rules = _deciders(policy, device, facts)
+    rules = _deciding_rules(policy, device, facts)
     return Objection(cause, resources, rules, entry.guarded, entry.guarded and not entry.audit, sentence, remedy)
 
 
-def _deciders(policy: Policy, device: Device, facts: Facts) -> tuple[str, ...]:
-    """Name the rules that fit a device, up to one that leaves nothing to later ones, and the default that guards it."""
+def _deciding_rules(policy: Policy, device: Device, facts: PolicyFacts) -> tuple[str, ...]:
+    """Name the rules that match a device, and the default that guards it.
+
+    The list ends with the first rule that leaves nothing to later ones.
+    """
     names = []
-    for rule in rules_about_device(policy, device):
+    for rule in rules_for_device(policy, device):
         if fits := match_device(rule, device):
             names.append(rule.id)
-        if fits is Answer.YES and rule.decides_all:
+        if fits is MatchResult.YES and rule.decides_all:
             return tuple(names)
-    entry = guards(policy, device, facts)
+    entry = decide_guard(policy, device, facts)
     return (*names, entry.default) if entry.guarded and entry.default else tuple(names)
 
 
-def _facts(node: ThisNode, device: Device, *, shared: bool) -> Facts:
-    """``shared``: other nodes see the device, even if they have not published that yet."""
+def _facts(node: NodeSnapshot, device: Device, *, shared: bool) -> PolicyFacts:
+    """Return the policy engine's facts about a device.
+
+    ``shared`` means that other nodes see it, even if they have not published that yet.
+    """
     seen = frozenset(name for resource in device.resources for name in (node.seen or {}).get(resource.lun, ()))
     if shared and not (seen or node.alone or device.unidentified):
         seen = frozenset({"another node"})
-    return Facts(seen, alone=node.alone)
+    return PolicyFacts(seen, alone=node.alone)
 
 
-def _devices_of(node: ThisNode, resource: ResourceId) -> list[Device]:
-    """List the devices that are this resource. If there is none, list those that it lies in or that lie in it."""
+def _devices_of(node: NodeSnapshot, resource: ResourceId) -> list[Device]:
+    """List the devices that are this resource, or else those that overlap with it."""
     exactly = [each for each in node.devices if resource in each.resources]
-    return exactly or [each for each in node.devices if any(map(resource.meets, each.resources))]
+    return exactly or [each for each in node.devices if any(map(resource.overlaps, each.resources))]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells which programs run on this node, and which disks they write. Only root sees all of them.
+"""Find which programs run on this node, and which disks they write. Only root sees them all.
 
 A container's programs do not count, because anybody can give one the name of a cluster's daemon.
 """

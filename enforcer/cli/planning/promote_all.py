@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer policy promote --all``: reads the audit log, writes what ``promotion`` plans, and puts it in force."""
+"""Read the audit log, write the planned promotion, and reload (``policy promote --all``)."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from dataclasses import asdict
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.audit.history.readiness import Trials
-from enforcer.audit.history.scan import Scope, choose
+from enforcer.audit.history.readiness import ReadinessCollector
+from enforcer.audit.history.scan import ScanScope, filter_batches
 from enforcer.audit.read import reader
 from enforcer.audit.read.decoding import decoder
 from enforcer.audit.read.line import Line
-from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.reading import LogReader
 from enforcer.cli.planning import boot_check, this_node
-from enforcer.cli.planning.promotion import Plan, Promotion
-from enforcer.cli.planning.sharing import Sharing
-from enforcer.cli.planning.this_node import ThisNode
+from enforcer.cli.planning.promotion import PromotionPlan, PromotionPlanner
+from enforcer.cli.planning.sharing import LunSharing
+from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.cli.setup import hold
 from enforcer.cli.viewer import choice
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
-from enforcer.model.findings import some
+from enforcer.model.findings import format_names
 from enforcer.policy import parse
 from enforcer.policy.editing.generated import PolicyFile
 from enforcer.policy.editing.promote import replace_file
@@ -32,26 +32,29 @@ from enforcer.util.errors import EnforcerError, Exit, PermissionRefused
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mappings, number, text
 
-_AGAIN = "enforcer policy promote --all"
-_WAIT_S = 60
+_RETRY_COMMAND = "enforcer policy promote --all"
+_DAEMON_TIMEOUT_S = 60
 
 
 def run(options: Namespace, output: Output, policy: Policy) -> int:
-    """Exit.OK if no rule is skipped, and the result is in force. Raises EnforcerError."""
+    """Run ``policy promote --all``. Raises EnforcerError.
+
+    It returns Exit.OK if no rule is skipped, and the result is in force.
+    """
     contents = {file: Path(file).read_bytes() for file in policy.files}
-    who = {} if options.dir else _who(options.socket)
+    who = {} if options.dir else _ask_who(options.socket)
     trials, complete, warnings = _read_log(options, _generated_luns(contents))
-    sharing = Sharing(this_node.look(options.socket))
+    sharing = LunSharing(this_node.scan(options.socket))
     if who and not sharing.node.answered:  # it may know of a conflict, or of a node that sees a local disk
-        raise EnforcerError("nothing is promoted, because enforcerd or its store answers too late", hint=_AGAIN)
-    plan = Promotion(policy, contents, sharing, trials, complete=complete).plan()
+        raise EnforcerError("nothing is promoted, because enforcerd or its store answers too late", hint=_RETRY_COMMAND)
+    plan = PromotionPlanner(policy, contents, sharing, trials, complete=complete).plan()
     if who:
-        check_opens_nothing(policy, parse.of_contents(contents | plan.contents), sharing.node)
+        check_opens_nothing(policy, parse.from_contents(contents | plan.contents), sharing.node)
     if plan.promoted and who and text(sharing.node.status, "policy_digest") not in ("", policy.digest):
         warnings.append("enforcerd did not run the policy of these files, so a new rule has not been tried")
     warnings += plan.warnings
     for warning in warnings:
-        choice.remark(f"warning: {warning}")
+        choice.print_notice(f"warning: {warning}")
     _write(plan.contents, contents)
     if not options.json:
         for line in _lines(plan):
@@ -60,9 +63,9 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     generation, error = (0, None) if options.dir else _reload(options.socket, digest)
     rebuilt: Sequence[str] = ()
     if generation:
-        hold.warn(outcome := hold.secure(options.socket))
+        hold.warn(outcome := hold.rebuild_images(options.socket))
         rebuilt, warnings = outcome.rebuilt, warnings + outcome.warnings
-    differing = _nodes_with_another(who, digest)
+    differing = _nodes_with_other_policy(who, digest)
     if options.json:
         done = {key: value for key, value in asdict(plan).items() if key != "contents"}
         state = {"digest": digest, "generation": generation, "in_force": bool(generation), "differing": differing}
@@ -74,14 +77,16 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     elif generation:
         output.line(f"Policy generation {generation}, digest {digest[:16]}, is in force here.")
         if differing:
-            output.line(for_terminal(f"The policy of {some(differing)} differs. There too: {_AGAIN}", 2048))
+            output.line(
+                for_terminal(f"The policy of {format_names(differing)} differs. There too: {_RETRY_COMMAND}", 2048)
+            )
     if error:
         raise error
     return Exit.FAILURE if plan.skipped else Exit.OK
 
 
-def check_opens_nothing(policy: Policy, promoted: Policy, node: ThisNode) -> None:
-    """Raise EnforcerError if the reload would end the enforcing on a disk, because of an edit that is not in force.
+def check_opens_nothing(policy: Policy, promoted: Policy, node: NodeSnapshot) -> None:
+    """Raise EnforcerError if the reload would stop enforcing on a disk, because of a pending edit.
 
     A rule in mode off may do so, because nobody takes that for a step towards enforcing.
     """
@@ -89,20 +94,20 @@ def check_opens_nothing(policy: Policy, promoted: Policy, node: ThisNode) -> Non
         return
     guards = ((x, boot_check.guarding(promoted, node, x)) for x in node.devices if str(x.dev) in node.enforced)
     if opened := [device.name for device, after in guards if after.audit or not (after.guarded or after.rule)]:
-        said = f"nothing is promoted, because the files would end the protection of {some(opened)}"
-        raise EnforcerError(said, hint='give its rule mode = "enforce"; or, to open it: enforcer policy reload')
+        message = f"nothing is promoted, because the files would end the protection of {format_names(opened)}"
+        raise EnforcerError(message, hint='give its rule mode = "enforce"; or, to open it: enforcer policy reload')
 
 
-def _who(socket: Path) -> Mapping[str, object]:
+def _ask_who(socket: Path) -> Mapping[str, object]:
     """Ask for the other nodes. Without the store, a rule that enforces would refuse every new use."""
-    who = Client(socket, timeout=_WAIT_S).ask("who")
-    if trouble := text(who, "trouble"):
+    who = ControlClient(socket, timeout=_DAEMON_TIMEOUT_S).ask("who")
+    if error := text(who, "trouble"):
         raise EnforcerError(
-            f"nothing is promoted while the lease store does not answer: {trouble}", hint="enforcer doctor"
+            f"nothing is promoted while the lease store does not answer: {error}", hint="enforcer doctor"
         )
     if unknown := sorted({text(each, "node") for each in mappings(who, "nodes") if each.get("luns_unknown")}):
-        what = f"nothing is promoted while the store's list of the disks of {some(unknown)} cannot be read"
-        raise EnforcerError(what, hint="enforcer who")
+        message = f"nothing is promoted while the store's list of the disks of {format_names(unknown)} cannot be read"
+        raise EnforcerError(message, hint="enforcer who")
     return who
 
 
@@ -112,7 +117,7 @@ def _generated_luns(contents: Mapping[str, bytes]) -> set[str]:
 
 
 def _spans_rules(line: Line, generated: set[str]) -> bool:
-    """Tell whether the default has judged a device only because its LUNs have a generated rule each.
+    """Return True if the default judged a device only because each of its LUNs has a generated rule.
 
     A standby generates such rules for a volume group. Once they enforce, or are joined, they lease that device.
     """
@@ -122,59 +127,64 @@ def _spans_rules(line: Line, generated: set[str]) -> bool:
     return len(luns) > 1 and luns <= generated
 
 
-def _read_log(options: Namespace, generated: set[str]) -> tuple[Trials, bool, list[str]]:
-    """Returns the records, whether none is missing, and warnings."""
+def _read_log(options: Namespace, generated: set[str]) -> tuple[ReadinessCollector, bool, list[str]]:
+    """Return the log's records, True if none is missing, and warnings."""
     if not options.file:
         log_dir = settings.load(fencing=False).paths.log_dir
         options = Namespace(**{**vars(options), "file": [Path(log_dir, reader.LOG.name)]})
-    wanted = choice.wanted_by(options)
-    trials = Trials()
-    scope = Scope()
-    with choice.logs_of(options, wanted.since) as logs:
-        logs.reading = Reading(decoder(Line, ("latency_us",)))
-        for lines in choose(logs.batches(wanted), wanted, scope):
-            trials.take([line for line in lines if not _spans_rules(line, generated)])
-        unread = logs.unread(*choice.span(options))
-    warnings = [*choice.named(unread), *logs.notes]
+    wanted = choice.record_filter(options)
+    trials = ReadinessCollector()
+    scope = ScanScope()
+    with choice.open_logs(options, wanted.since) as logs:
+        logs.reading = LogReader(decoder(Line, ("latency_us",)))
+        for lines in filter_batches(logs.batches(wanted), wanted, scope):
+            trials.add([line for line in lines if not _spans_rules(line, generated)])
+        unread = logs.unread(*choice.time_range(options))
+    warnings = [*choice.unread_messages(unread), *logs.notes]
     if not scope.records:
         warnings.append("no record of the audit log was read, so only the present state of the disks counts")
     elif wanted.since is None:
-        begun = logs.reading.beginnings().items()
+        begun = logs.reading.first_seqs().items()
         warnings += [f"the log of {node} begins with record {seq:,}; older ones are not here" for node, seq in begun]
     return trials, not unread, warnings
 
 
 def _write(new: Mapping[str, bytes], old: Mapping[str, bytes]) -> None:
     if edited := [file for file, content in old.items() if Path(file).read_bytes() != content]:
-        raise EnforcerError(f"{edited[0]} has changed meanwhile, so nothing is promoted", hint=f"try again: {_AGAIN}")
+        raise EnforcerError(
+            f"{edited[0]} has changed meanwhile, so nothing is promoted", hint=f"try again: {_RETRY_COMMAND}"
+        )
     for done, (file, content) in enumerate(new.items()):
         try:
             replace_file(file, content)
         except OSError as error:
-            said = f"{file} cannot be changed: {error.strerror}"
-            said += f"; changed so far, but not reloaded: {', '.join(list(new)[:done])}" if done else ""
+            message = f"{file} cannot be changed: {error.strerror}"
+            message += f"; changed so far, but not reloaded: {', '.join(list(new)[:done])}" if done else ""
             if isinstance(error, PermissionError):
-                raise PermissionRefused(said, hint=f"run it as root: {_AGAIN}") from None
-            raise EnforcerError(said, hint=f"fix that, and continue: {_AGAIN}") from None
+                raise PermissionRefused(message, hint=f"run it as root: {_RETRY_COMMAND}") from None
+            raise EnforcerError(message, hint=f"fix that, and continue: {_RETRY_COMMAND}") from None
 
 
 def _reload(socket: Path, digest: str) -> tuple[int, EnforcerError | None]:
-    """Returns the generation in force, or 0 and why not. An earlier run may have changed files without a reload."""
+    """Reload the policy, and return the generation in force, or 0 and the error.
+
+    An earlier run may have changed files without a reload.
+    """
     try:
-        told = Client(socket, timeout=_WAIT_S).ask("policy-reload")
+        answer = ControlClient(socket, timeout=_DAEMON_TIMEOUT_S).ask("policy-reload")
     except EnforcerError as error:
         return 0, error
-    if text(told, "digest") != digest:
+    if text(answer, "digest") != digest:
         return 0, EnforcerError("enforcerd runs another policy, or only records", hint="enforcer status")
-    return number(told, "generation"), None
+    return number(answer, "generation"), None
 
 
-def _nodes_with_another(who: Mapping[str, object], digest: str) -> list[str]:
+def _nodes_with_other_policy(who: Mapping[str, object], digest: str) -> list[str]:
     others = (each for each in mappings(who, "nodes") if each.get("live") and text(each, "node") != text(who, "node"))
     return sorted({text(each, "node") for each in others if text(each, "policy_digest") != digest})
 
 
-def _lines(plan: Plan) -> Iterator[str]:
+def _lines(plan: PromotionPlan) -> Iterator[str]:
     yield from (f"{rule}: promoted" for rule in plan.promoted)
     yield from (f"{rule}: stays off" for rule in plan.off)
     yield from (

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the disks on which the gate would refuse a start by Pacemaker on this node."""
+"""Find the disks on which the gate would refuse a start by Pacemaker on this node."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from enforcer.cli.planning.cib import Pacemaker
+from enforcer.cli.planning.cib import PacemakerQueries
 from enforcer.cli.planning.sharing import may_be_shared
-from enforcer.cli.planning.this_node import ThisNode, used_on
-from enforcer.model.disks.resource import Device, ResourceId, Resources
-from enforcer.model.findings import some
-from enforcer.policy.engine import Facts, guards
+from enforcer.cli.planning.this_node import NodeSnapshot, used_on
+from enforcer.model.disks.resource import Device, ResourceId, ResourceSet
+from enforcer.model.findings import format_names
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.policy.rules import Policy
 from enforcer.util.errors import EnforcerError
 from enforcer.util.json_fields import text
@@ -21,110 +21,140 @@ from enforcer.util.json_fields import text
 if TYPE_CHECKING:
     from enforcer.cluster.pacemaker.corosync import Votes
     from enforcer.cluster.pacemaker.named_devices import NamedDevices
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Configuration
+    from enforcer.cluster.pacemaker.pacemaker_configuration import CibConfiguration
     from enforcer.cluster.pacemaker.pacemaker_state import ClusterState
-    from enforcer.cluster.pacemaker.rehearsal import Doubted
+    from enforcer.cluster.pacemaker.rehearsal import UnvouchedRequest
 
 _SHARE_A_STORE = "use etcd or sanlock as the store"
 _SWITCH_OFF = 'give the disks a rule with mode = "off"'
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
-    """Why nothing would start on these devices, once a rule enforces on them. A standby may not know them."""
+class StartRefusal:
+    """The reason why nothing would start on these devices once a rule enforces on them.
+
+    A standby may not know the devices.
+    """
 
     devices: tuple[Device, ...]
-    sentence: str
+    message: str
     remedy: str
 
 
-class Starts:
-    """For a node whose daemon asks Pacemaker."""
+class StartChecker:
+    """Checks Pacemaker's starts, on a node whose daemon asks Pacemaker."""
 
-    def __init__(self, policy: Policy, node: ThisNode, named: NamedDevices, pacemaker: Pacemaker) -> None:
+    def __init__(self, policy: Policy, node: NodeSnapshot, named: NamedDevices, pacemaker: PacemakerQueries) -> None:
         self._policy = policy
         self._node = node
         self._named = named
         self._pacemaker = pacemaker
 
-    def unnamed(self) -> Iterator[Refusal]:
-        """Yield the disks in use that no resource names. The view vouches for no start on these, as sqlite needs."""
-        named = {each: self._named.of(each) for each in self._named.resources}
+    def unmanaged_disks(self) -> Iterator[StartRefusal]:
+        """Yield a refusal for the disks in use that no resource names.
+
+        The view vouches for no start on these, which sqlite needs.
+        """
+        named = {each: self._named.of_resource(each) for each in self._named.resources}
         if not self._node.alone or any(each.is_pool and not devices for each, devices in named.items()):
             return  # any disk may be a member of that array or pool, which has an obstacle of its own
-        in_cib = Resources(resource for devices in named.values() for each in devices for resource in each.resources)
+        in_cib = ResourceSet(resource for devices in named.values() for each in devices for resource in each.resources)
         # DRBD is not opened on a standby, so a group that has no device here may lie on any of its volumes.
         # A volume that is in use here has none of these groups.
         lacks_group = any(each.volume_groups and not devices for each, devices in named.items())
-        is_used_here = Resources(used_on(self._node)).meet
+        is_used_here = ResourceSet(used_on(self._node)).overlaps
         candidates = [
             each
             for each in self._named.devices
             if not (lacks_group and each.backing) or any(map(is_used_here, each.resources))
         ]
         uses = self._pacemaker.uses()
-        me = self._own_name()
-        uses[me] = uses.get(me, frozenset()) | used_on(self._node)
+        own_name = self._own_name()
+        uses[own_name] = uses.get(own_name, frozenset()) | used_on(self._node)
         by_lun: dict[str, dict[ResourceId, set[str]]] = {}
-        for name, resource in ((name, each) for name, used in uses.items() for each in used if not in_cib.meet(each)):
+        for name, resource in (
+            (name, each) for name, used in uses.items() for each in used if not in_cib.overlaps(each)
+        ):
             by_lun.setdefault(resource.lun, {}).setdefault(resource, set()).add(name)
         for _, users in sorted(by_lun.items()):
-            meet = Resources(users).meet
-            devices = [x for x in candidates if any(map(meet, x.resources)) and self._needs_word(x)]
+            meet = ResourceSet(users).overlaps
+            devices = [x for x in candidates if any(map(meet, x.resources)) and self._needs_vouching(x)]
             if devices:
-                nodes = some(sorted(set[str]().union(*users.values())))
-                said = f"{some(sorted(map(str, users)))} is in use on {nodes}, and no resource of Pacemaker names it"
-                said += ": the store sqlite would refuse its next use"
+                nodes = format_names(sorted(set[str]().union(*users.values())))
+                message = (
+                    f"{format_names(sorted(map(str, users)))} is in use on {nodes}, "
+                    "and no resource of Pacemaker names it"
+                )
+                message += ": the store sqlite would refuse its next use"
                 remedy = f"{_SHARE_A_STORE}; or, if no other node sees it, write multi_attached = false into its rule"
-                yield Refusal(tuple(devices), said, remedy)
+                yield StartRefusal(tuple(devices), message, remedy)
 
-    def refused(self, configuration: Configuration, *, but: Collection[str]) -> list[Refusal]:
-        """Rehearse each resource's start, but not of these. Equal failures share a refusal. Raises EnforcerError."""
-        from enforcer.cluster.pacemaker.rehearsal import Rehearsal
+    def refused_starts(self, configuration: CibConfiguration, *, skip: Collection[str]) -> list[StartRefusal]:
+        """Simulate the start of each resource that is not in ``skip``, and return the refusals.
 
-        resources = [each for each in configuration.managed if each.id not in but]
+        Equal failures share a refusal. Raises EnforcerError.
+        """
+        from enforcer.cluster.pacemaker.rehearsal import StartRehearsal
+
+        resources = [each for each in configuration.managed if each.id not in skip]
         if not resources:
             return []
         state = self._pacemaker.state()
-        rehearsal = Rehearsal(self._votes(state), state, configuration, self._named, lease_store=not self._node.alone)
+        rehearsal = StartRehearsal(
+            self._votes(state), state, configuration, self._named, lease_store=not self._node.alone
+        )
         alike: dict[tuple[str, str, bool], dict[str, list[Device]]] = {}
         for resource in resources:
-            told, is_hidden = set[Device](), not self._named.of(resource)
-            for each in rehearsal.doubted(resource):
-                devices = [x for x in each.devices if x not in told and (each.opinion.objects or self._needs_word(x))]
+            reported, is_hidden = set[Device](), not self._named.of_resource(resource)
+            for each in rehearsal.unvouched_requests(resource):
+                devices = [
+                    x for x in each.devices if x not in reported and (each.opinion.objects or self._needs_vouching(x))
+                ]
                 if devices or (is_hidden and each.opinion.objects):
-                    told.update(devices)
-                    words = *_why(each, resource.id, state, configuration), is_hidden
-                    alike.setdefault(words, {}).setdefault(resource.id, []).extend(devices)
+                    reported.update(devices)
+                    key = *_reason_and_remedy(each, resource.id, state, configuration), is_hidden
+                    alike.setdefault(key, {}).setdefault(resource.id, []).extend(devices)
         found = []
         for (why, remedy, _), failed in alike.items():
-            said = f"Pacemaker's resource{'s' * (len(failed) > 1)} {some([*failed])} would not start here{why}"
-            found.append(Refusal(tuple(device for devices in failed.values() for device in devices), said, remedy))
+            message = (
+                f"Pacemaker's resource{'s' * (len(failed) > 1)} {format_names([*failed])} would not start here{why}"
+            )
+            found.append(
+                StartRefusal(tuple(device for devices in failed.values() for device in devices), message, remedy)
+            )
         return found
 
     def _own_name(self) -> str:
         """Return Pacemaker's name for this node, or else the daemon's."""
         with suppress(EnforcerError):
-            if me := self._pacemaker.state().member(self._pacemaker.votes().node_id):
-                return me.name
+            if own_name := self._pacemaker.state().member(self._pacemaker.votes().node_id):
+                return own_name.name
         return text(self._node.status, "node")
 
     def _votes(self, state: ClusterState) -> Votes:
-        """A remote node has no corosync, and no number among its nodes."""
+        """Return corosync's votes, or a quorate stand-in on a remote node.
+
+        A remote node has no corosync, and no number among its nodes.
+        """
         from enforcer.cluster.pacemaker.corosync import Votes
 
-        me = text(self._node.status, "node")
-        is_remote = any(each.name == me and not each.id.isdigit() for each in state.members)
+        own_name = text(self._node.status, "node")
+        is_remote = any(each.name == own_name and not each.id.isdigit() for each in state.members)
         return Votes(0, quorate=True, two_node=False, total=0, expected=0) if is_remote else self._pacemaker.votes()
 
-    def _needs_word(self, device: Device) -> bool:
-        """Tell whether the store grants a device only if the view vouches."""
-        rule = self._policy.rule(guards(self._policy, device, Facts(alone=True)).rule)
+    def _needs_vouching(self, device: Device) -> bool:
+        """Return True if the store grants a device only when the view vouches for it."""
+        rule = self._policy.rule(decide_guard(self._policy, device, PolicyFacts(alone=True)).rule)
         return self._node.alone and not device.system and may_be_shared(rule, device)
 
 
-def _why(doubted: Doubted, resource: str, state: ClusterState, configuration: Configuration) -> tuple[str, str]:
-    """Return the end of the sentence, and a remedy. That of a real refusal is for a moment, not for the set-up."""
+def _reason_and_remedy(
+    doubted: UnvouchedRequest, resource: str, state: ClusterState, configuration: CibConfiguration
+) -> tuple[str, str]:
+    """Return the end of the message, and a remedy.
+
+    A real refusal's remedy is meant for that moment, not for the set-up.
+    """
     opinion, when = doubted.opinion, doubted.when and f" {doubted.when}"
     if not opinion.objects:
         return f"{when}: the store sqlite refuses a disk for which Pacemaker does not vouch", _SHARE_A_STORE

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer policy which DEVICE``: what a use of a device would meet now, and what each rule says to it."""
+"""Show the verdict that a use of a device would get now, and each rule's result (``policy which``)."""
 
 from __future__ import annotations
 
@@ -9,31 +9,31 @@ from dataclasses import dataclass
 from enforcer.audit.record import errno_name
 from enforcer.cli.planning import this_node
 from enforcer.cli.planning.find_device import find
-from enforcer.cli.planning.this_node import ThisNode
+from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.frontend.output import Output
 from enforcer.model.disks.resource import TRANSPORTS, Device, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.policy.engine import Facts, PolicyVerdict, copy_rule
-from enforcer.policy.match import Answer
-from enforcer.policy.rules import Policy, Rule, RuleMode, only_recording
-from enforcer.policy.which import Judged, RuleAnswer, judge
+from enforcer.policy.engine import PolicyFacts, PolicyVerdict, copy_rule
+from enforcer.policy.match import MatchResult
+from enforcer.policy.rules import Policy, Rule, RuleMode, as_audit_only
+from enforcer.policy.which import RuleAnswer, VerdictExplanation, explain_verdict
 from enforcer.policy.words import spelling
 from enforcer.util.errors import Exit
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import number, text
 
 _ANYBODY = Caller(pid=0, tid=0, uid=0, comm="")  # root, by whatever program
-_NOT_TOLD = {"fstype": "--fstype", "target": "--target"}
+_OPTION_FOR_CONDITION = {"fstype": "--fstype", "target": "--target"}
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
+class _WhichResult:
     """One question and its answer."""
 
     device: Device
     use: UseKind
     seen_by: frozenset[str] | None  # other nodes that see it; None if nobody could tell
-    judged: Judged
+    judged: VerdictExplanation
     if_shared: str  # the verdict if another node sees it, where that is not known and makes a difference
     daemon: str  # how the daemon's policy differs from this one, or ""
     copy: Rule | None  # the rule that calls the device a copy
@@ -41,10 +41,10 @@ class _Found:
 
 def run(policy: Policy, options: Namespace, output: Output) -> int:
     """Answer the question that was typed."""
-    node = this_node.look(options.socket)
+    node = this_node.scan(options.socket)
     if text(node.status, "mode") == "audit":
-        policy = only_recording(policy)
-    found = _answer(policy, find(options.device, node.devices), node, options)
+        policy = as_audit_only(policy)
+    found = _evaluate(policy, find(options.device, node.devices), node, options)
     if options.json:
         output.json(_as_json(found, policy))
         return Exit.OK
@@ -52,7 +52,7 @@ def run(policy: Policy, options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _answer(policy: Policy, device: Device, node: ThisNode, options: Namespace) -> _Found:
+def _evaluate(policy: Policy, device: Device, node: NodeSnapshot, options: Namespace) -> _WhichResult:
     use = UseKind(options.on)
     intent = Intent(
         0, use, _ANYBODY, options.fstype, f"/dev/{device.name}", options.target, dev=device.dev, device=device
@@ -64,16 +64,18 @@ def _answer(policy: Policy, device: Device, node: ThisNode, options: Namespace) 
         seen_by = frozenset(
             name for resource in (*device.resources, *device.former) for name in node.seen.get(resource.lun, ())
         )
-    judged = judge(policy, intent, node.facts(device, seen_by or frozenset(), device.problem))
+    judged = explain_verdict(policy, intent, node.facts(device, seen_by or frozenset(), device.problem))
     if_shared = ""
     if seen_by is None and device.resources:
-        shared = judge(policy, intent, Facts(frozenset({"another node"}), device.problem, node.alone))
+        shared = explain_verdict(policy, intent, PolicyFacts(frozenset({"another node"}), device.problem, node.alone))
         if (shared.decision.action, shared.decision.mode) != (judged.decision.action, judged.decision.mode):
-            if_shared = _verdict(shared)
-    return _Found(device, use, seen_by, judged, if_shared, _daemon(policy, node), copy_rule(policy, device))
+            if_shared = _describe_verdict(shared)
+    return _WhichResult(
+        device, use, seen_by, judged, if_shared, _describe_daemon_policy(policy, node), copy_rule(policy, device)
+    )
 
 
-def _daemon(policy: Policy, node: ThisNode) -> str:
+def _describe_daemon_policy(policy: Policy, node: NodeSnapshot) -> str:
     if not node.status:
         return "enforcerd does not answer: nothing is known of the policy that is in force"
     if text(node.status, "policy_digest") == policy.digest:
@@ -82,8 +84,8 @@ def _daemon(policy: Policy, node: ThisNode) -> str:
     return f'enforcerd runs another policy (generation {generation}); "enforcer policy reload" makes it use the files'
 
 
-def _verdict(judged: Judged) -> str:
-    """The verdict in words."""
+def _describe_verdict(judged: VerdictExplanation) -> str:
+    """Describe the verdict in words."""
     decision = judged.decision
     if decision.action is PolicyVerdict.PERMIT:
         return "permitted without a lease"
@@ -91,11 +93,11 @@ def _verdict(judged: Judged) -> str:
     return f"{wanted}, but only recorded (mode audit)" if decision.mode is RuleMode.AUDIT else wanted
 
 
-def _print(found: _Found, output: Output) -> None:
+def _print(found: _WhichResult, output: Output) -> None:
     from enforcer.cli.views import render
 
     device, decision = found.device, found.judged.decision
-    lines = [f"{found.use} of {device.name} ({device.dev}): {_verdict(found.judged)}"]
+    lines = [f"{found.use} of {device.name} ({device.dev}): {_describe_verdict(found.judged)}"]
     decider = next((each.rule for each in found.judged.rules if each.rule.id == decision.rule), None)
     if decider is not None:
         lines.append(f"  decided by rule {decider.id}, {decider.file}:{decider.line}, mode {decision.mode}")
@@ -129,7 +131,7 @@ def _print(found: _Found, output: Output) -> None:
 
 
 def _names(device: Device) -> list[str]:
-    """Everything that a mask can name it by, LUNs first."""
+    """List all names by which a mask can match a device, LUNs first."""
     return list(dict.fromkeys((*(resource.lun for resource in device.resources), *device.aliases)))
 
 
@@ -138,21 +140,21 @@ def _matches(answer: RuleAnswer) -> str:
 
 
 def _why(answer: RuleAnswer) -> str:
-    if not answer.asked and answer.matches is not Answer.NO:
+    if not answer.asked and answer.matches is not MatchResult.NO:
         return "an earlier rule has decided"
-    if answer.matches is Answer.YES:
+    if answer.matches is MatchResult.YES:
         return "all its conditions hold"
     keys = ", ".join(f"{key} = {_condition(answer.rule, key)}" for key in answer.because)
-    if answer.matches is Answer.NO:
+    if answer.matches is MatchResult.NO:
         return f"does not hold: {keys}"
     if answer.because == ("transport",):
         return f"holds for only some of its disks, or is not known: {keys}"
-    options = [_NOT_TOLD[key] for key in answer.because if key in _NOT_TOLD]
+    options = [_OPTION_FOR_CONDITION[key] for key in answer.because if key in _OPTION_FOR_CONDITION]
     return f"not known: {keys}" + (f" (say {' and '.join(options)})" if options else "")
 
 
 def _condition(rule: Rule, key: str) -> str:
-    """The value of a condition as it stands in the file."""
+    """Format the value of a condition as it is written in the file."""
     if key == "on":
         return ", ".join(sorted(rule.on))
     value = getattr(rule.match if hasattr(rule.match, key) else rule.match.subject, key)
@@ -165,7 +167,7 @@ def _where(rule: Rule) -> str:
     return f"{rule.file}:{rule.line}"
 
 
-def _as_json(found: _Found, policy: Policy) -> dict[str, object]:
+def _as_json(found: _WhichResult, policy: Policy) -> dict[str, object]:
     device, decision = found.device, found.judged.decision
     rule = policy.rule(decision.rule)
     return {

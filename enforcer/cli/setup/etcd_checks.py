@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The checks of ``enforcer setup --etcd``. Each raises EnforcerError, or returns notes. None changes anything."""
+"""The checks of ``setup --etcd``. Each raises EnforcerError or returns notes, and changes nothing."""
 
 from __future__ import annotations
 
@@ -8,26 +8,29 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.boot.fstab.check import Site, early_uses
+from enforcer.boot.fstab.check import SiteSettings, early_uses
 from enforcer.cli.doctor import node_checks
 from enforcer.cli.setup import starting
-from enforcer.model.disks.resource import LOOK_LOCAL, Device
-from enforcer.model.findings import some
+from enforcer.model.disks.resource import LOCAL_TRANSPORTS, Device
+from enforcer.model.findings import format_names
 from enforcer.model.lease import Holder
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.policy.match import has_rule
 from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.settings import Settings
 from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, PrerequisiteMissing, StoreUnavailable
 
 if TYPE_CHECKING:
-    from enforcer.stores.etcd.visit import Members, Visit
+    from enforcer.stores.etcd.visit import EtcdClusterNodes, EtcdPreflight
 
-_LEASE = 'write multi_attached = "lease" into [defaults] on all nodes'
+_LEASE_DEFAULT_REMEDY = 'write multi_attached = "lease" into [defaults] on all nodes'
 
 
-def kernel(*, loaded: bool) -> None:
-    """Check that this machine can enforce, and can run the self-test. ``loaded``: a daemon has loaded the gate."""
+def check_kernel(*, loaded: bool) -> None:
+    """Check that this machine can enforce, and can run the self-test.
+
+    ``loaded`` means that a daemon has loaded the gate.
+    """
     from enforcer.kernel import prerequisites, trial
     from enforcer.kernel.selftest import full
 
@@ -35,89 +38,104 @@ def kernel(*, loaded: bool) -> None:
     found = prerequisites.check()
     for item in (*found, *([] if loaded else trial.check(found))):
         if not item.ok:
-            what = f"this machine cannot enforce: {item.sentence}"
-            raise PrerequisiteMissing(what, hint=f"{item.remedy}; to see all that it lacks: {Hint.DOCTOR}")
+            message = f"this machine cannot enforce: {item.sentence}"
+            raise PrerequisiteMissing(message, hint=f"{item.remedy}; to see all that it lacks: {Hint.DOCTOR}")
     full.find_mke2fs()
 
 
-def machine(root: Path) -> list[str]:
+def machine_warnings(root: Path) -> list[str]:
     """Return the warnings of ``enforcer doctor`` about the machine itself."""
-    found = (node_checks.machine_identity(root), *node_checks.callers_memory(root))
+    found = (node_checks.check_machine_identity(root), *node_checks.check_ptrace_scope(root))
     return [f"{each.name}: {each.sentence}; {each.remedy}" for each in found if each.remedy]
 
 
-def store(chosen: Settings) -> Visit:
-    """Look at etcd."""
+def read_store(config: Settings) -> EtcdPreflight:
+    """Read the state of etcd."""
     from enforcer.node import identity
-    from enforcer.stores.etcd.visit import visit
+    from enforcer.stores.etcd.visit import run_preflight
 
     try:
-        return asyncio.run(visit(chosen.store, identity.node_name(chosen.node.name), Path(chosen.paths.state_dir)))
+        return asyncio.run(
+            run_preflight(config.store, identity.node_name(config.node.name), Path(config.paths.state_dir))
+        )
     except StoreUnavailable as error:
         if not error.hint or error.hint is Hint.DOCTOR:  # that would try the old settings
             error.hint = "check the URLs, and that most members of etcd run: etcdctl endpoint health --cluster"
-        if any(url.rstrip("/").endswith(":2380") for url in chosen.store.endpoints):
+        if any(url.rstrip("/").endswith(":2380") for url in config.store.endpoints):
             # Peers may have an authority of their own, and then TLS fails before etcd can tell.
             error.hint = f"2380 is usually etcd's peer port, so try the client port, 2379; otherwise: {error.hint}"
         raise
 
 
-def endpoints(chosen: Settings, found: Visit) -> Iterator[str]:
-    """Yield the notes on the way to etcd. A member that is away must not keep a node from being set up."""
-    from enforcer.stores.http.certificates import of_files
+def endpoint_notes(config: Settings, found: EtcdPreflight) -> Iterator[str]:
+    """Yield notes about the connection to etcd.
 
-    yield from (f"{each.message}; {each.remedy}" for each in of_files(chosen.store))
+    An unreachable member must not keep a node from being set up.
+    """
+    from enforcer.stores.http.certificates import expiry_findings
+
+    yield from (f"{each.message}; {each.remedy}" for each in expiry_findings(config.store))
     for endpoint, why in found.silent.items():
         yield f"{endpoint} cannot be used now, so check that URL: {why}"
-    if not chosen.store.ca:
+    if not config.store.ca:
         yield "without https, whoever reaches etcd can give leases away"
 
 
-def name_is_free(chosen: Settings, members: Members, root: Path) -> None:
+def check_name_is_free(config: Settings, members: EtcdClusterNodes, root: Path) -> None:
     """Check that no other machine has a session under this node's name."""
     from enforcer.node import identity
     from enforcer.node.machine import Machine
 
-    name = chosen.node.name
-    me = Machine(Holder(name, identity.boot_id(), ""), Path(chosen.paths.state_dir), root).holder
+    name = config.node.name
+    me = Machine(Holder(name, identity.boot_id(), ""), Path(config.paths.state_dir), root).holder
     other = members.live.get(name, me.boot_id)
     if other != me.boot_id and not me.follows(other):
-        what = f"another machine is called {name} in the cluster {chosen.store.cluster} (boot id {other})"
+        message = f"another machine is called {name} in the cluster {config.store.cluster} (boot id {other})"
         hint = "give this one another host name, or set name in [node]; if it has just rebooted, wait a minute"
-        raise BadConfiguration(what, hint=hint)
+        raise BadConfiguration(message, hint=hint)
 
 
-def no_such_cluster(chosen: Settings, found: Visit) -> EnforcerError:
+def no_such_cluster_error(config: Settings, found: EtcdPreflight) -> EnforcerError:
     """Make the refusal for a name that may be mistyped."""
-    there = f", but it has {some(sorted(found.others), 8)}" if found.others else ""
+    there = f", but it has {format_names(sorted(found.others), 8)}" if found.others else ""
     hint = "correct --cluster; only on the first node of a new cluster, add --new"
-    return BadConfiguration(f"etcd has no cluster {chosen.store.cluster}{there}", hint=hint)
+    return BadConfiguration(f"etcd has no cluster {config.store.cluster}{there}", hint=hint)
 
 
-def luns_are_free(chosen: Settings, found: Visit, devices: Sequence[Device]) -> None:
-    """Check that no running node of another cluster sees a LUN of this one. They would not see each other's leases."""
+def check_luns_are_free(config: Settings, found: EtcdPreflight, devices: Sequence[Device]) -> None:
+    """Check that no running node of another cluster sees a LUN of this one.
+
+    They would not see each other's leases.
+    """
     luns = {resource.lun for device in devices for resource in device.resources}
     luns -= {resource.lun for device in devices if device.system for resource in device.resources}
     for cluster, members in found.others.items():
         for node in sorted(members.live):
             if both := sorted(luns & members.luns.get(node, frozenset())):
-                what = f"{node} of the cluster {cluster} sees {some(both)} too, and two clusters share no leases"
-                hint = f"give --cluster {cluster}; if you do want two, first set cluster in [store] of {chosen.file}"
-                raise BadConfiguration(what, hint=hint)
+                message = (
+                    f"{node} of the cluster {cluster} sees {format_names(both)} too, and two clusters share no leases"
+                )
+                hint = f"give --cluster {cluster}; if you do want two, first set cluster in [store] of {config.file}"
+                raise BadConfiguration(message, hint=hint)
 
 
-def kept_policy(policy: Policy) -> Iterator[str]:
+def kept_policy_notes(policy: Policy) -> Iterator[str]:
     """Yield a note if the policy that is kept does more than to record, once the daemon starts."""
     if policy.all_audit:
         return
     if not policy.rules and policy.defaults.multi_attached is not MultiAttached.LEASE:
-        yield f"the policy has no rule, so its [defaults] decide on shared LUNs; to lease them, {_LEASE}"
+        yield f"the policy has no rule, so its [defaults] decide on shared LUNs; to lease them, {_LEASE_DEFAULT_REMEDY}"
     elif enforcing := [rule.id for rule in policy.rules if rule.mode is RuleMode.ENFORCE]:
-        yield f"these rules enforce from the start: {some(enforcing, 8)}"
+        yield f"these rules enforce from the start: {format_names(enforcing, 8)}"
 
 
-def luns_have_rules(policy: Policy, members: Members | None, node: str, devices: Sequence[Device]) -> Iterator[str]:
-    """Check that joining makes the default refuse no LUN, and yield a note for those that it may refuse later."""
+def check_luns_have_rules(
+    policy: Policy, members: EtcdClusterNodes | None, node: str, devices: Sequence[Device]
+) -> Iterator[str]:
+    """Check that the default refuses no LUN after the join.
+
+    It yields a note for those that it may refuse later.
+    """
     if policy.defaults.multi_attached is not MultiAttached.REFUSE:
         return
     luns: dict[str, bool] = {}  # and whether a rule names something on it
@@ -126,31 +144,31 @@ def luns_have_rules(policy: Policy, members: Members | None, node: str, devices:
         for lun in (resource.lun for resource in device.resources):
             luns[lun] = luns.get(lun, False) or is_named
     bare = sorted(lun for lun, is_named in luns.items() if not is_named)
-    remedy = f"{_LEASE}, or give each a rule; to print those: enforcer policy generate --new"
+    remedy = f"{_LEASE_DEFAULT_REMEDY}, or give each a rule; to print those: enforcer policy generate --new"
     known = members.luns if members else {}
     if node not in known and (shared := [lun for lun in bare if any(lun in seen for seen in known.values())]):
         raise BadConfiguration(
-            f"other nodes see {some(shared)}, which the policy would refuse: no rule fits", hint=remedy
+            f"other nodes see {format_names(shared)}, which the policy would refuse: no rule fits", hint=remedy
         )
     if bare:
-        yield f"no rule fits {some(bare, 8)}, which are refused once another node sees them; if so, {remedy}"
+        yield f"no rule fits {format_names(bare, 8)}, which are refused once another node sees them; if so, {remedy}"
 
 
-def other_clusters(chosen: Settings, found: Visit) -> Iterator[str]:
-    """Yield a note if a new cluster's name may be a mistyped one, and nothing could tell."""
+def other_cluster_notes(config: Settings, found: EtcdPreflight) -> Iterator[str]:
+    """Yield a note if a new cluster's name may be mistyped, and that could not be checked."""
     if found.members is None and not found.knows_others:
-        name = chosen.store.cluster
+        name = config.store.cluster
         yield f"the other clusters of this etcd could not be read; if {name} is mistyped, no node shares its leases"
 
 
-def next_boot(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
+def next_boot_notes(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
     """Yield a note for each use of a guarded disk at boot that does not wait for the store."""
     leases = policy.defaults.multi_attached is MultiAttached.LEASE
 
     def may_need_lease(device: Device, _: object) -> bool:
-        is_remote = bool(device.all_transports - LOOK_LOCAL)  # a node that joins later is likely to see it
-        return guards(policy, device, Facts(unproven=leases and is_remote)).guarded
+        is_remote = bool(device.all_transports - LOCAL_TRANSPORTS)  # a node that joins later is likely to see it
+        return decide_guard(policy, device, PolicyFacts(unproven=leases and is_remote)).guarded
 
-    for use in early_uses(root, Site(), devices, may_need_lease, starts_daemon=True):
+    for use in early_uses(root, SiteSettings(), devices, may_need_lease, starts_daemon=True):
         danger = f"{use.place} does not wait for etcd, so the gate may refuse {use.target} at boot"
         yield f"{danger}; if the disk is shared: {use.remedy}"

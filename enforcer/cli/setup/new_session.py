@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer store new-session``: replace this node's session in etcd, so that a changed ttl counts.
+"""Replace this node's session in etcd, to apply a changed ttl (``store new-session``).
 
 The session runs out by itself. A request to end it could arrive late, when a keeper relies on the session again.
 Meanwhile the node holds no lease and gets none, so there is nothing to cut, to strand or to take over.
@@ -16,106 +16,111 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.cli import recorded
-from enforcer.cli.commands.drain import held
-from enforcer.frontend.control_client import Client
+from enforcer.cli.commands.drain import held_resources
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install.pair.services import run_command
 from enforcer.node.files import read_deadline
 from enforcer.node.single_instance import is_locked
-from enforcer.settings.changes import Step
-from enforcer.settings.terms import as_wanted
+from enforcer.settings.changes import ApplyStep
+from enforcer.settings.terms import without_terms
 from enforcer.util.errors import BadConfiguration, EnforcerError, Exit, UsageError
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 _KEEPER = "enforcer-keeper"
 _WATCHDOGS = Path("/sys/class/watchdog")
-_REBOOT = "move this node's work away, then: systemctl reboot"
+_REBOOT_HINT = "move this node's work away, then: systemctl reboot"
 _POLL_S = 0.5
-_SPARE_S = 30.0  # beyond the ttl, which a new leader of etcd begins anew
+_EXTRA_WAIT_S = 30.0  # beyond the ttl, which a new leader of etcd begins anew
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Returns the exit code. Raises EnforcerError."""
+    """Run ``store new-session``, and return the exit code. Raises EnforcerError."""
     from enforcer.node.keeper_state import last_ttl_s
 
-    client = Client(options.socket)
+    client = ControlClient(options.socket)
     run_dir = Path(options.socket).parent
-    chosen = as_wanted(settings.load(options.config))
+    config = without_terms(settings.load(options.config))
     status = client.ask("status")
     _check_files(status)
     before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 tells the ttl of its file
-    if before_s == _wanted_s(chosen, run_dir):
+    if before_s == _wanted_ttl_s(config, run_dir):
         ttl_s = before_s
-        said = f"nothing to do: the session already has a ttl of {ttl_s:g} s"
+        message = f"nothing to do: the session already has a ttl of {ttl_s:g} s"
     else:
-        _check_no_reboot(status, chosen, run_dir)
-        watchdog = _stoppable_watchdog(chosen, run_dir)
-        _is_over(client)
+        _check_no_reboot(status, config, run_dir)
+        watchdog = _stoppable_watchdog(config, run_dir)
+        _has_no_session(client)
         if not options.json:
             notice = f"the old session runs out within {before_s:g} s, and no lease is granted meanwhile"
-            output.line(notice, at_once=True)
-        _replace(client, run_dir, watchdog, 2 * before_s + _SPARE_S)
-        recorded.note(chosen, "enforcer store new-session", "this node's session was replaced")
+            output.line(notice, flush=True)
+        _replace_session(client, run_dir, watchdog, 2 * before_s + _EXTRA_WAIT_S)
+        recorded.record_command(config, "enforcer store new-session", "this node's session was replaced")
         ttl_s = _ttl_s(client.ask("status"))
-        if ttl_s != (wanted_s := _wanted_s(chosen, run_dir)):
+        if ttl_s != (wanted_s := _wanted_ttl_s(config, run_dir)):
             raise EnforcerError(f"the new session has a ttl of {ttl_s:g} s, not {wanted_s} s", hint="enforcer status")
-        said = f"this node has a new session, with a ttl of {ttl_s:g} s"
+        message = f"this node has a new session, with a ttl of {ttl_s:g} s"
     if options.json:
         output.json({"schema": 1, "ttl_s": ttl_s, "ttl_before_s": before_s})
     else:
-        output.line(said)
+        output.line(message)
     return Exit.OK
 
 
 def _systemctl(*words: str) -> None:
-    code, said = run_command(("systemctl", *words))
+    code, output = run_command(("systemctl", *words))
     if code:
-        raise EnforcerError(f"systemctl {' '.join(words)} has failed: {said}", hint=f"systemctl status {words[-1]}")
+        raise EnforcerError(f"systemctl {' '.join(words)} has failed: {output}", hint=f"systemctl status {words[-1]}")
 
 
-def _replace(client: Client, run_dir: Path, watchdog: Path | None, within_s: float) -> None:
+def _replace_session(client: ControlClient, run_dir: Path, watchdog: Path | None, timeout_s: float) -> None:
     handlers = {each: signal.signal(each, signal.default_int_handler) for each in (signal.SIGTERM, signal.SIGHUP)}
     try:
         _systemctl("stop", _KEEPER)
         if watchdog and _attribute(watchdog / "state") != "inactive":
-            raise EnforcerError(f"the session stays, because {watchdog.name} runs on without the keeper", hint=_REBOOT)
-        _let_run_out(client, run_dir, within_s)
+            raise EnforcerError(
+                f"the session stays, because {watchdog.name} runs on without the keeper", hint=_REBOOT_HINT
+            )
+        _wait_for_expiry(client, run_dir, timeout_s)
     finally:
         _systemctl("start", _KEEPER)
         for number, handler in handlers.items():
             signal.signal(number, handler)
     _systemctl("restart", "enforcerd")
-    _wait(lambda: _is_back(client.ask("status")), _SPARE_S, "the keeper has opened no new session")
+    _wait(lambda: _has_new_session(client.ask("status")), _EXTRA_WAIT_S, "the keeper has opened no new session")
 
 
 def _check_files(status: Mapping[str, object]) -> None:
     """Refuse what would fail later, with the keeper stopped."""
-    if mistakes := texts(mapping(status, "files"), "mistakes"):
-        raise BadConfiguration(f"enforcerd would not start again: see {mistakes[0]}", hint="enforcer policy check")
+    if errors := texts(mapping(status, "files"), "mistakes"):
+        raise BadConfiguration(f"enforcerd would not start again: see {errors[0]}", hint="enforcer policy check")
     if (kind := text(mapping(status, "store"), "kind")) != settings.StoreKind.ETCD:
         raise UsageError(f"only etcd keeps the ttl of a session, and this node uses {kind}", hint="enforcer status")
 
 
-def _check_no_reboot(status: Mapping[str, object], chosen: settings.Settings, run_dir: Path) -> None:
-    """The restarts would apply the whole file."""
-    moved = Path(chosen.paths.run_dir).resolve() != run_dir.resolve()  # a daemon of 0.3.0 names nothing as pending
-    if moved or any(text(each, "step") == Step.REBOOT for each in mappings(status, "pending")):
-        raise EnforcerError("another changed setting needs a reboot, which also applies the ttl", hint=_REBOOT)
+def _check_no_reboot(status: Mapping[str, object], config: settings.Settings, run_dir: Path) -> None:
+    """Raise if another changed setting needs a reboot. The restarts would apply the whole file."""
+    moved = Path(config.paths.run_dir).resolve() != run_dir.resolve()  # a daemon of 0.3.0 names nothing as pending
+    if moved or any(text(each, "step") == ApplyStep.REBOOT for each in mappings(status, "pending")):
+        raise EnforcerError("another changed setting needs a reboot, which also applies the ttl", hint=_REBOOT_HINT)
 
 
-def _stoppable_watchdog(chosen: settings.Settings, run_dir: Path) -> Path | None:
-    """The directory in sysfs of the keeper's watchdog, if it has one. Raises EnforcerError if it may not stop."""
+def _stoppable_watchdog(config: settings.Settings, run_dir: Path) -> Path | None:
+    """Return the sysfs directory of the keeper's watchdog, if it has one.
+
+    Raises EnforcerError if the watchdog may not stop.
+    """
     from enforcer.node.keeper_state import read_state
 
-    told = read_deadline(run_dir)
-    if told is None or not told.watchdog_s:
+    deadline = read_deadline(run_dir)
+    if deadline is None or not deadline.watchdog_s:
         return None
-    device = str(read_state(run_dir).settings.get("lost.watchdog", chosen.lost.watchdog))
+    device = str(read_state(run_dir).settings.get("lost.watchdog", config.lost.watchdog))
     name = Path(device).resolve().name
     watchdog = _WATCHDOGS / ("watchdog0" if name == "watchdog" else name)
     if (nowayout := _attribute(watchdog / "nowayout")) != "0":
         why = "has nowayout" if nowayout else "may have nowayout, which sysfs does not report"
-        raise EnforcerError(f"a stop of the keeper could reset this node: its watchdog {why}", hint=_REBOOT)
+        raise EnforcerError(f"a stop of the keeper could reset this node: its watchdog {why}", hint=_REBOOT_HINT)
     return watchdog
 
 
@@ -126,13 +131,13 @@ def _attribute(file: Path) -> str:
         return ""
 
 
-def _wanted_s(chosen: settings.Settings, run_dir: Path) -> int:
+def _wanted_ttl_s(config: settings.Settings, run_dir: Path) -> int:
     from enforcer.node.keeper_state import read_state
 
-    return max(int(chosen.store.deadlines().ttl_s), read_state(run_dir).least_ttl_s)
+    return max(int(config.store.deadlines().ttl_s), read_state(run_dir).least_ttl_s)
 
 
-def _let_run_out(client: Client, run_dir: Path, within_s: float) -> None:
+def _wait_for_expiry(client: ControlClient, run_dir: Path, timeout_s: float) -> None:
     from enforcer.node.keeper_state import read_state, write_state
 
     if is_locked(run_dir / "keeper.lock"):
@@ -140,16 +145,16 @@ def _let_run_out(client: Client, run_dir: Path, within_s: float) -> None:
     # Without this file the daemon grants nothing. A grant that was under way shows in the next looks, long before the
     # deadline, and the keeper then goes on with the old session.
     (run_dir / "session.json").unlink(missing_ok=True)
-    _wait(lambda: _is_over(client), within_s, "the old session has not ended")
+    _wait(lambda: _has_no_session(client), timeout_s, "the old session has not ended")
     write_state(run_dir, replace(read_state(run_dir), ttl_s=0))  # so that the next keeper holds no times back
 
 
-def _is_over(client: Client) -> bool:
-    """Tell whether this node is without a session. Raises EnforcerError if it holds a lease, or may hold one."""
+def _has_no_session(client: ControlClient) -> bool:
+    """Return True if this node has no session. Raises EnforcerError if it holds or may hold a lease."""
     who = client.ask("who")
-    if trouble := text(who, "trouble", 1024):
-        raise EnforcerError(f"cannot check whether this node holds leases: {trouble}", hint="enforcer status")
-    if leases := held(who):
+    if error := text(who, "trouble", 1024):
+        raise EnforcerError(f"cannot check whether this node holds leases: {error}", hint="enforcer status")
+    if leases := held_resources(who):
         raise EnforcerError(
             f"the session stays, because this node holds {', '.join(leases[:8])}{' and more' if leases[8:] else ''}",
             hint="move their work away, or unmount all of them: enforcer drain && enforcer store new-session",
@@ -157,7 +162,7 @@ def _is_over(client: Client) -> bool:
     return not any(text(each, "node") == text(who, "node") and each.get("live") for each in mappings(who, "nodes"))
 
 
-def _is_back(status: Mapping[str, object]) -> bool:
+def _has_new_session(status: Mapping[str, object]) -> bool:
     return mapping(status, "keeper").get("alive") is True and mapping(status, "store").get("reachable") is True
 
 
@@ -166,9 +171,9 @@ def _ttl_s(status: Mapping[str, object]) -> float:
     return float(ttl_s) if isinstance(ttl_s, int | float) else 0.0
 
 
-def _wait(holds: Callable[[], bool], within_s: float, otherwise: str) -> None:
-    end_s = time.monotonic() + within_s
-    while not holds():
+def _wait(condition: Callable[[], bool], timeout_s: float, failure: str) -> None:
+    end_s = time.monotonic() + timeout_s
+    while not condition():
         if time.monotonic() > end_s:
-            raise EnforcerError(f"{otherwise} within {within_s:.0f} s", hint="enforcer status")
+            raise EnforcerError(f"{failure} within {timeout_s:.0f} s", hint="enforcer status")
         time.sleep(_POLL_S)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``--boot`` as in journalctl(1): an id, an offset, or both. Each node counts its own boots."""
+"""Select records by ``--boot`` as journalctl(1) does: by an id, an offset, or both.
+
+Each node counts its own boots.
+"""
 
 from __future__ import annotations
 
@@ -8,23 +11,25 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import Reading, may_be_mixed
+from enforcer.audit.read.reading import LogReader, may_be_mixed
 from enforcer.audit.read.view import parse_time
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.util.errors import EnforcerError
 
 #: The tables show the first eight digits of an id, and an event's number has the first six.
-FORM = re.compile(r"(?i)(?:([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{6,32})(?=$|[-+]))?([-+]?[0-9]{1,5})?")
+BOOT_PATTERN = re.compile(
+    r"(?i)(?:([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{6,32})(?=$|[-+]))?([-+]?[0-9]{1,5})?"
+)
 _Boots = dict[str, dict[str, str]]  # node -> boot id -> its earliest time; the newest boot comes first
 
 
-def of_boot(wanted: Wanted, text: str, logs: Iterable[Path]) -> Wanted:
+def filter_by_boot(wanted: RecordFilter, text: str, logs: Iterable[Path]) -> RecordFilter:
     """Narrow ``wanted`` to one boot of each node. Raises EnforcerError if the logs have no such boot."""
-    found = FORM.fullmatch(text)
+    found = BOOT_PATTERN.fullmatch(text)
     assert found is not None
     name, offset = (found[1] or "").replace("-", "").lower(), int(found[2] or 0)
-    chosen, times, reading = set[tuple[str, str]](), list[str](), Reading()
-    boots = _boots(reading, logs, name, offset)
+    chosen, times, reading = set[tuple[str, str]](), list[str](), LogReader()
+    boots = _read_boots(reading, logs, name, offset)
     for node, first_times in boots.items():
         ids = list(first_times)[::-1]
         bases = [at for at, each in enumerate(ids) if each.replace("-", "").startswith(name)]
@@ -36,12 +41,12 @@ def of_boot(wanted: Wanted, text: str, logs: Iterable[Path]) -> Wanted:
         known = ", ".join(each[:8] for ids in boots.values() for each in list(ids)[:5]) or "none"
         unread = "".join(f"; not read: {each.what}" for each in reading.unread()[:1])
         raise EnforcerError(f"no record is of the boot {text or 0}{unread}", hint=f"the latest boots: {known}")
-    wanted = wanted.also(lambda record: (record.node, record.boot_id) in chosen)
+    wanted = wanted.with_filter(lambda record: (record.node, record.boot_id) in chosen)
     since = parse_time(min(times))
-    return wanted.by_time(since) if since and (wanted.since is None or wanted.since < since) else wanted
+    return wanted.not_before(since) if since and (wanted.since is None or wanted.since < since) else wanted
 
 
-def _boots(reading: Reading, logs: Iterable[Path], name: str, offset: int) -> _Boots:
+def _read_boots(reading: LogReader, logs: Iterable[Path], name: str, offset: int) -> _Boots:
     """Read from the end until the boot before the wanted one."""
     boots: _Boots = {}
     for log in logs:

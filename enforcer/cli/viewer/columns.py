@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a table or a CSV file can show of a record. All texts are escaped, as those of a ``Record`` are."""
+"""The columns that a table or a CSV file can show. All texts are escaped, as in a ``Record``."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, tzinfo
 
-from enforcer.audit.read.view import ALARMS, Record
-from enforcer.audit.sentence import local
+from enforcer.audit.read.view import ALARMS, AuditRecord
+from enforcer.audit.sentence import to_local_time
 from enforcer.cli.views import words
-from enforcer.util.argparser import meant
+from enforcer.util.argparser import did_you_mean
 from enforcer.util.errors import UsageError
 
 #: Capitals and signs say without colours what the colours say.
@@ -20,22 +20,22 @@ _FORMULA = re.compile(r"\n(?= *[=+@-])")
 _BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
 
 
-def _why(record: Record, zone: tzinfo | None = None) -> str:
-    """What matters most comes first, because the end may be cut off."""
+def _why(record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Format the reason with its most important part first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
         return f"{record.holder.liveness}: {words.held_by(record.holder, record, zone)}"
-    said = words.why(record, zone)
-    return _BOOT_ID.sub("", said) if "boot " in said else said
+    message = words.describe_reason(record, zone)
+    return _BOOT_ID.sub("", message) if "boot " in message else message
 
 
-COLUMNS: dict[str, Callable[[Record], str]] = {
-    "time": lambda r: f"{at:%H:%M:%S}" if (at := local(r.when)) else "?",
+COLUMNS: dict[str, Callable[[AuditRecord], str]] = {
+    "time": lambda r: f"{at:%H:%M:%S}" if (at := to_local_time(r.when)) else "?",
     "node": lambda r: r.node,
     "event": lambda r: r.id,
     "effect": lambda r: _EFFECTS.get(r.effect, r.effect[:6]) or (ALARM if r.kind in ALARMS else "note"),
-    "what": words.what,
+    "what": words.describe_request,
     "why": _why,
-    "caller": words.caller,
+    "caller": words.describe_caller,
     "rule": lambda r: r.rule or r.default,
     "ms": lambda r: words.milliseconds(us) if 0 < (us := r.latency_us.get("total", 0)) < 1 << 63 else "",
     "kind": lambda r: r.kind,
@@ -50,7 +50,7 @@ COLUMNS: dict[str, Callable[[Record], str]] = {
     "errno": lambda r: r.errno_name,
     "source": lambda r: r.source,
 }
-_EXACT: dict[str, Callable[[Record], str]] = {  # for programs
+_CSV_OVERRIDES: dict[str, Callable[[AuditRecord], str]] = {  # for programs
     "time": lambda r: r.time,
     "effect": lambda r: r.effect,
     "why": lambda r: _why(r, UTC),
@@ -58,27 +58,30 @@ _EXACT: dict[str, Callable[[Record], str]] = {  # for programs
 WIDE = ("time", "node", "event", "effect", "what", "target", "why", "caller", "rule", "lun", "ms")
 
 
-def usual(width: int, *, nodes: bool) -> tuple[str, ...]:
-    """As many columns as a terminal has room for. ``nodes``: the records are of several."""
+def default_columns(width: int, *, nodes: bool) -> tuple[str, ...]:
+    """Return as many columns as fit a terminal. ``nodes`` means that the records are of several."""
     more = 10 if nodes else 0
     needs = {"node": 0 if nodes else 1 << 30, "event": 80 + more, "caller": 100 + more, "rule": 110 + more, "ms": 140}
     return tuple(name for name in WIDE if width >= (needs | {"target": 160, "lun": 200}).get(name, 0))
 
 
-def chosen(text: str | None, otherwise: Iterable[str]) -> tuple[str, ...]:
-    """What ``--columns`` names; after ``+``, beside the others. Raises UsageError."""
+def parse_columns(text: str | None, defaults: Iterable[str]) -> tuple[str, ...]:
+    """Return the columns that ``--columns`` names, added to the defaults after a ``+``.
+
+    Raises UsageError.
+    """
     if text is None:
-        return tuple(otherwise)
+        return tuple(defaults)
     names = text.removeprefix("+").lower().replace(",", " ").split()
     for name in names or [""]:
         if name not in COLUMNS:
-            raise UsageError(f"there is no column {name!a}{meant(name, COLUMNS)}", hint=", ".join(COLUMNS))
-    return tuple(dict.fromkeys((*(otherwise if text.startswith("+") else ()), *names)))
+            raise UsageError(f"there is no column {name!a}{did_you_mean(name, COLUMNS)}", hint=", ".join(COLUMNS))
+    return tuple(dict.fromkeys((*(defaults if text.startswith("+") else ()), *names)))
 
 
-def csv_lines(records: Sequence[Record], names: Iterable[str]) -> Iterator[str]:
+def csv_lines(records: Sequence[AuditRecord], names: Iterable[str]) -> Iterator[str]:
     """Write a line of RFC 4180 for each record, with each cell in quotes."""
-    columns = (_csv_cells([*map(_EXACT.get(name) or COLUMNS[name], records)]) for name in names)
+    columns = (_csv_cells([*map(_CSV_OVERRIDES.get(name) or COLUMNS[name], records)]) for name in names)
     return map('"{}"'.format, map('","'.join, zip(*columns, strict=True)))
 
 

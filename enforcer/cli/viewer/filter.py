@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Lets the reader of a page choose a node and an effect, with radio buttons and CSS alone.
+"""Let the reader of a page choose a node and an effect, with radio buttons and CSS alone.
 
 Values are numbered, because nothing from a log may become an attribute or a selector.
 """
@@ -14,7 +14,7 @@ from enforcer.util.escape import for_terminal
 _COLUMNS = {"node": "node", "holder": "node", "effect": "effect"}
 
 
-class Filter:
+class HtmlFilter:
     def __init__(self) -> None:
         self._numbers: dict[str, dict[str, int]] = {"node": {}, "effect": {}}
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Draws the blocks of views as one HTML page, without scripts and without anything from the network.
+"""Render the blocks of views as one HTML page, without scripts or anything from the network.
 
 The page is built as a tree. What comes from a log is only ever the text of an element, never a tag or an attribute.
 """
@@ -12,8 +12,8 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
 from enforcer.audit.history.timeline import MARKS
-from enforcer.cli.viewer.filter import Filter
-from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Tick, Words
+from enforcer.cli.viewer.filter import HtmlFilter
+from enforcer.cli.viewer.page import Block, Grid, IndexTable, Lanes, Legend, Paragraph, Tick
 from enforcer.util.escape import PATH_LIMIT, for_terminal
 
 _TAGS = {"heading": "h3", "code": "pre"}
@@ -23,48 +23,48 @@ _OPEN_ROWS = 20  # of the index; the others are folded
 _LETTER_STEPS = 8  # of a lane: the room of one letter on a phone
 
 
-def page(blocks: Iterable[Block]) -> str:
-    """The whole file."""
+def render_page(blocks: Iterable[Block]) -> str:
+    """Return the whole HTML file."""
     root = Element("html", lang="en")
     head, body = SubElement(root, "head"), SubElement(root, "body")
     SubElement(head, "meta", charset="utf-8")
     SubElement(head, "meta", name="viewport", content="width=device-width, initial-scale=1")
     policy = {"http-equiv": "Content-Security-Policy", "content": "default-src 'none'; style-src 'unsafe-inline'"}
     SubElement(head, "meta", policy)
-    style, chosen = SubElement(head, "style"), Filter()
+    style, filters = SubElement(head, "style"), HtmlFilter()
     _add(head, "title", _TITLE)
     _add(body, "h1", _TITLE)
     contents = _add(body, "nav")
     has_index = False
     for block in blocks:
         match block:
-            case Words(text, "title"):
+            case Paragraph(text, "title"):
                 _add(body, "h2", text, "title").set("id", place := f"view-{len(contents)}")
                 _add(contents, "a", text).set("href", f"#{place}")
-            case Words(text, "heading", int(row)) if has_index:
+            case Paragraph(text, "heading", int(row)) if has_index:
                 heading = _add(body, "h3", text, "heading")
                 heading.set("id", f"lun-{row}")
                 _add(heading, "a", "index").set("href", "#luns")
-            case Index():
+            case IndexTable():
                 has_index = True
                 _index(SubElement(body, "section", id="luns"), block)
                 _add(contents, "a", "Index of LUNs").set("href", "#luns")
-            case Words(text, tone):
+            case Paragraph(text, tone):
                 _add(body, _TAGS.get(tone, "p"), text, tone)
             case Grid():
                 _grid(table := _add(body, "table", kind="bars" if block.bars else ""), block)
                 for line, cells in zip(table[1], () if block.bars else block.rows, strict=False):
                     for column, value in zip(block.header, cells, strict=True):
-                        chosen.mark(line, column, str(value))
+                        filters.mark(line, column, str(value))
             case Lanes():
-                _lanes(_add(body, "figure"), block, chosen)
+                _lanes(_add(body, "figure"), block, filters)
             case Legend():
                 legend = _add(body, "p", kind="legend")
                 for mark, meaning in list(MARKS.items())[1:]:
                     _lane(_add(legend, "span"), mark, "12", ()).tail = meaning
         body[-1].tail = "\n"
-    body[2:2] = list(chosen.buttons())
-    style.text = Path(__file__).with_name("page.css").read_text() + chosen.style()
+    body[2:2] = list(filters.buttons())
+    style.text = Path(__file__).with_name("page.css").read_text() + filters.style()
     return f"<!DOCTYPE html>\n{tostring(root, 'unicode', method='html')}\n"
 
 
@@ -96,8 +96,8 @@ def _bar(cell: Element, grid: Grid, row: int) -> None:
         left += wide
 
 
-def _index(section: Element, index: Index) -> None:
-    """The rows link to their headings by number, because no attribute may come from a log."""
+def _index(section: Element, index: IndexTable) -> None:
+    """Add the index. Its rows link to headings by number, because no attribute may come from a log."""
     _grid(_add(section, "table"), Grid(index.header, index.rows[:_OPEN_ROWS]))
     if others := index.rows[_OPEN_ROWS:]:
         folded = _add(section, "details")
@@ -111,10 +111,10 @@ def _index(section: Element, index: Index) -> None:
             line[-1].set("class", "alarm")
 
 
-def _lanes(figure: Element, lanes: Lanes, chosen: Filter) -> None:
+def _lanes(figure: Element, lanes: Lanes, filters: HtmlFilter) -> None:
     for name, lane in lanes.lanes.items():
         for element in (_add(figure, "span", name), _lane(figure, lane, "100%", lanes.ticks)):
-            chosen.mark(element, "node", name.rpartition(" ")[2])  # a partition's name may stand before it
+            filters.mark(element, "node", name.rpartition(" ")[2])  # a partition's name may stand before it
     if lanes.ticks:
         axis = SubElement(figure, "svg", {"class": "ticks"}, width="100%", height="16")
         for tick in lanes.ticks:
@@ -127,7 +127,10 @@ def _lanes(figure: Element, lanes: Lanes, chosen: Filter) -> None:
 
 
 def _lane(parent: Element, lane: str, width: str, ticks: Sequence[Tick]) -> Element:
-    """Marks have their letter above them, for paper without colours. Where they crowd, the graver ones show."""
+    """Draw one lane.
+
+    Marks have their letter above them, for paper without colours. Where they crowd, the graver ones show.
+    """
     chart = SubElement(parent, "svg", width=width, height="30")
     SubElement(chart, "rect", {"class": "track"}, y="14", width="100%", height="16")
     for tick in ticks:

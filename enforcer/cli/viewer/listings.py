@@ -7,48 +7,56 @@ from collections import defaultdict, deque
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
 
-from enforcer.audit.history.doings import Command, Mount
+from enforcer.audit.history.doings import LoggedCommand, LoggedMount
 from enforcer.audit.read.reading import Batch
-from enforcer.audit.read.view import Record
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
-from enforcer.cli.viewer.mount_points import MountPoints
-from enforcer.cli.viewer.page import Block, Grid, Words, moment
+from enforcer.cli.viewer.mount_points import MountPointFiller
+from enforcer.cli.viewer.page import Block, Grid, Paragraph, format_time
 
-_OF_A_KIND = 200  # records of one node
-_RECORDS = 3000
+_MAX_PER_KIND = 200  # records of one node
+_MAX_RECORDS = 3000
 
 
-def of_doings(mounts: Sequence[Mount], commands: Sequence[Command], double: Container[str], most: int) -> list[Block]:
-    """List the latest of each. Mounts of the LUNs in ``double`` are the last to be left out."""
-    worst = sorted(mounts, key=lambda x: any(each.partition("/")[0] in double for each in x.resources))[-most:]
+def activity_blocks(
+    mounts: Sequence[LoggedMount], commands: Sequence[LoggedCommand], double: Container[str], limit: int
+) -> list[Block]:
+    """List the latest mounts and commands.
+
+    Mounts of the LUNs in ``double`` are the last to be left out.
+    """
+    worst = sorted(mounts, key=lambda x: any(each.partition("/")[0] in double for each in x.resources))[-limit:]
     unasked = " (found there; mounted earlier without enforcerd)"
-    places = [(moment(x.time), x.node, x.device, x.target + unasked * x.found) for x in sorted(worst)]
-    done = [(moment(x.time), x.node, x.user, x.text) for x in commands[-most:]]
+    places = [(format_time(x.time), x.node, x.device, x.target + unasked * x.found) for x in sorted(worst)]
+    done = [(format_time(x.time), x.node, x.user, x.text) for x in commands[-limit:]]
     return [
-        *_listed("Mounts", ("time", "node", "device", "mounted at"), places, len(mounts)),
-        *_listed("Commands", ("time", "node", "user", "what happened"), done, len(commands)),
+        *_list_blocks("Mounts", ("time", "node", "device", "mounted at"), places, len(mounts)),
+        *_list_blocks("Commands", ("time", "node", "user", "what happened"), done, len(commands)),
     ]
 
 
-def _listed(heading: str, header: Sequence[str], rows: Sequence[Sequence[str]], count: int) -> Iterator[Block]:
+def _list_blocks(heading: str, header: Sequence[str], rows: Sequence[Sequence[str]], count: int) -> Iterator[Block]:
     if rows:
-        yield from (Words(heading, "heading"), Grid(header, rows, prose=True))
+        yield from (Paragraph(heading, "heading"), Grid(header, rows, prose=True))
     if count > len(rows):
-        yield Words(f"and {count - len(rows):,} more; --until shows earlier ones", "quiet")
+        yield Paragraph(f"and {count - len(rows):,} more; --until shows earlier ones", "quiet")
 
 
 class LatestRecords:
-    """Keeps some of each node and each effect or kind of note, so that a flood of one hides no other."""
+    """Keeps the latest records of each node and each effect or kind of note.
+
+    So a flood of one kind hides no other.
+    """
 
     def __init__(self) -> None:
-        self._kept = defaultdict[tuple[str, str], deque[bytes]](lambda: deque(maxlen=_OF_A_KIND))
+        self._kept = defaultdict[tuple[str, str], deque[bytes]](lambda: deque(maxlen=_MAX_PER_KIND))
         self._count = 0
 
-    def watch(self, batches: Iterable[Batch], wanted: Wanted) -> Iterator[Batch]:
+    def watch(self, batches: Iterable[Batch], wanted: RecordFilter) -> Iterator[Batch]:
         for batch in batches:
             for text, line in batch:
-                if not wanted.filters or wanted.keeps(line):
+                if not wanted.filters or wanted.matches(line):
                     self._kept[line.node, line.effect or line.kind].append(text)
                     self._count += 1
             yield batch
@@ -56,21 +64,23 @@ class LatestRecords:
     def blocks(self) -> Iterator[Block]:
         if not self._kept:
             return
-        share = max(1, _RECORDS // len(self._kept))
+        share = max(1, _MAX_RECORDS // len(self._kept))
         texts = (text for some in self._kept.values() for text in islice(reversed(some), share))
-        records = sorted(filter(None, map(Record.parse, texts)), key=lambda each: (each.time, each.seq))
-        yield Words("Records", "title")
+        records = sorted(filter(None, map(AuditRecord.parse, texts)), key=lambda each: (each.time, each.seq))
+        yield Paragraph("Records", "title")
         if len(records) < self._count:
-            said = f"The latest of each node and kind: {len(records):,} of {self._count:,}. --until shows earlier ones."
-            yield Words(said, "quiet")
-        rows = [*map(_row, MountPoints(()).filled(records))]
+            message = (
+                f"The latest of each node and kind: {len(records):,} of {self._count:,}. --until shows earlier ones."
+            )
+            yield Paragraph(message, "quiet")
+        rows = [*map(_row, MountPointFiller(()).fill(records))]
         yield Grid(("time", "node", "effect", "what", "why"), rows, prose=True)
 
 
-def _row(record: Record) -> tuple[str, ...]:
+def _row(record: AuditRecord) -> tuple[str, ...]:
     what, why = record.kind, COLUMNS["why"](record)
     if record.effect:
         what = COLUMNS["what"](record) + (f" at {record.target}" if record.target else "")
         why += f" ({', '.join(filter(None, (COLUMNS['caller'](record), record.id)))})"
     effect = record.effect or ("alarm" if COLUMNS["effect"](record) == ALARM else "note")
-    return moment(record.time), record.node, effect, what, why
+    return format_time(record.time), record.node, effect, what, why

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a view shows, apart from how it is drawn. Texts are not escaped: whoever draws them does that."""
+"""The blocks of a view, independent of how they are drawn. Their renderers escape the texts."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from enforcer.audit.read.view import parse_time
-from enforcer.audit.sentence import local
+from enforcer.audit.sentence import to_local_time
 
 Tone = Literal["", "title", "heading", "good", "bad", "warning", "quiet", "code"]
 
 
 @dataclass(frozen=True, slots=True)
-class Words:
-    """A paragraph. ``code`` is one line to be copied. ``row``: it is the heading of this row of the ``Index``."""
+class Paragraph:
+    """A paragraph of text.
+
+    The tone ``code`` is for one line to be copied. With ``row``, it is the heading of that row of the ``IndexTable``.
+    """
 
     text: str
     tone: Tone = ""
@@ -38,7 +41,7 @@ class Grid:
 
 
 @dataclass(frozen=True, slots=True)
-class Index:
+class IndexTable:
     """A table whose first column leads to headings. The last one counts what is bad. Only a page has it."""
 
     header: Sequence[str]
@@ -65,18 +68,18 @@ class Lanes:
 
 @dataclass(frozen=True, slots=True)
 class Legend:
-    """What the marks of lanes mean."""
+    """The legend for the marks in lanes."""
 
 
-Block = Words | Grid | Index | Lanes | Legend
+Block = Paragraph | Grid | IndexTable | Lanes | Legend
 
 
-def moment(time: str, form: str = "%m-%d %H:%M:%S") -> str:
-    """A time of a record, in the reader's time zone."""
-    at = local(parse_time(time))
+def format_time(time: str, form: str = "%m-%d %H:%M:%S") -> str:
+    """Format a record's time in the reader's time zone."""
+    at = to_local_time(parse_time(time))
     return at.strftime(form) if at else time
 
 
 def counted(number: int, thing: str) -> str:
-    """``1 record``, ``1,200 records``."""
+    """Format a count, as in ``1 record`` or ``1,200 records``."""
     return f"{number:,} {thing}{'' if number == 1 else 's'}"

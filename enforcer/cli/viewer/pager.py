@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Shows long output in a pager if it goes to a terminal, as journalctl(1) does."""
+"""Show long output in a pager if it goes to a terminal, as journalctl(1) does."""
 
 from __future__ import annotations
 
@@ -15,21 +15,24 @@ from collections.abc import Iterator
 from enforcer.frontend.output import Output
 
 
-class _ToPager(io.TextIOWrapper):
+class _PagerStream(io.TextIOWrapper):
     def isatty(self) -> bool:
-        """What is written ends on the terminal, so it has colours and the terminal's width."""
+        """Return True: the text ends up on the terminal, so it gets colours and the terminal's width."""
         return True
 
 
 @contextlib.contextmanager
 def paged(output: Output, *, wanted: bool) -> Iterator[Output]:
-    """``output`` itself without a terminal or a pager. Who quits the pager early has made no mistake."""
+    """Yield an output that goes to a pager, or ``output`` itself without a terminal or a pager.
+
+    Quitting the pager early is no error.
+    """
     pager = _start() if wanted and sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb" else None
     if pager is None or pager.stdin is None:
         yield output
         return
     try:
-        with contextlib.suppress(BrokenPipeError), _ToPager(pager.stdin, sys.stdout.encoding, "replace") as stream:
+        with contextlib.suppress(BrokenPipeError), _PagerStream(pager.stdin, sys.stdout.encoding, "replace") as stream:
             yield Output(stream)
     finally:
         before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal is the pager's until it ends

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The table of ``enforcer audit``: one row for each record, and columns as wide as what is in them.
+"""The table of ``enforcer audit``: one row for each record, in columns as wide as their content.
 
-The reason of a refusal and the sentence of a note go on in indented lines.
-Records come in batches, as long as a log is followed. Columns only grow, and then the header is shown again.
+The reason of a refusal and the sentence of a note go on in indented lines. Records come in batches, as long as a log is
+followed. Columns only grow, and then the header is shown again.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from rich.cells import set_cell_size
 from rich.segment import Segment, Segments
 from rich.style import Style
 
-from enforcer.audit.read.view import Record
-from enforcer.audit.sentence import local
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.sentence import to_local_time
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
-from enforcer.cli.viewer.fit import fitted, shared, width_of
+from enforcer.cli.viewer.fit import fitted, share_widths, width_of
 from enforcer.model.events import LEASE_GONE
 
 _EFFECTS = {"permit": Style(color="green"), "REFUSE": Style(color="red", bold=True), "would": Style(color="yellow")}
 _ALARM, _DIM, _BOLD = Style(color="red", bold=True, reverse=True), Style(dim=True), Style(bold=True)
-_LEAST = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
+_MIN_WIDTHS = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
 _INDENT = " " * 9  # below the time
 _NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the room of all others
 
 
 class AuditTable:
-    """``width``: None if nothing is to be cut."""
+    """A table of audit records. ``width`` is None if nothing is to be cut."""
 
     def __init__(self, names: Sequence[str], width: int | None) -> None:
         self._names, self._width = names, width
@@ -36,11 +36,11 @@ class AuditTable:
         self._day = ""
         self._note_at = next((at for at, name in enumerate(names) if name not in _NOTE_CELLS), len(names))
 
-    def drawn(self, records: Sequence[Record]) -> Segments:
-        """The next rows."""
+    def render(self, records: Sequence[AuditRecord]) -> Segments:
+        """Render the next rows."""
         return Segments(self._segments(records))
 
-    def _segments(self, records: Sequence[Record]) -> Iterator[Segment]:
+    def _segments(self, records: Sequence[AuditRecord]) -> Iterator[Segment]:
         rows = [
             [COLUMNS[name](x) for name in (self._names if x.effect else self._names[: self._note_at])] for x in records
         ]
@@ -48,14 +48,14 @@ class AuditTable:
             self._wanted[: len(row)] = map(max, self._wanted, map(width_of, row))
         before, self._widths = self._widths, list(self._wanted)
         if self._width is not None:
-            least = [_LEAST.get(name, 3) for name in self._names]
-            self._widths = shared(self._wanted, least, self._width - len(least) + 1)
+            least = [_MIN_WIDTHS.get(name, 3) for name in self._names]
+            self._widths = share_widths(self._wanted, least, self._width - len(least) + 1)
         if self._width is None or sum(self._widths) + 2 * len(self._widths) <= self._width:
             self._widths = [each + 1 for each in self._widths]  # there is room for wider gaps
         if before != self._widths:
             yield from (Segment(" ".join(self._cells(self._names)).rstrip(), _BOLD), Segment.line())
         for record, row in zip(records, rows, strict=True):
-            at = local(record.when)
+            at = to_local_time(record.when)
             if at and (day := f"{at:%A, %Y-%m-%d}") != self._day:
                 self._day = day
                 yield from (Segment(f"-- {day} --", _DIM), Segment.line())
@@ -68,7 +68,7 @@ class AuditTable:
             for name, width, text in zip(self._names, self._widths, row, strict=False)
         ]
 
-    def _request(self, record: Record, row: list[str]) -> Iterator[Segment]:
+    def _request(self, record: AuditRecord, row: list[str]) -> Iterator[Segment]:
         if "what" in self._names and width_of(row[at := self._names.index("what")]) > self._widths[at]:
             row[at] = f"{record.kind} {fitted(record.device_name, self._widths[at] - len(record.kind) - 1)}"
         cells = self._cells(row)
@@ -81,7 +81,7 @@ class AuditTable:
             for line in self._folded(_INDENT + row[at]) if width_of(row[at]) > self._widths[at] else ():
                 yield from (Segment.line(), Segment(line))
 
-    def _note(self, record: Record, row: list[str]) -> Iterator[Segment]:
+    def _note(self, record: AuditRecord, row: list[str]) -> Iterator[Segment]:
         alarm = COLUMNS["effect"](record) == ALARM
         text = " ".join(
             (*self._cells(row), f"{record.kind.upper() if alarm else record.kind}: {COLUMNS['why'](record)}")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Draws the blocks of a view on a terminal. Each text is escaped here."""
+"""Draw the blocks of a view on a terminal. Each text is escaped here."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from rich.table import Table
 from rich.text import Text
 
 from enforcer.audit.history.timeline import MARKS, STEPS
-from enforcer.cli.viewer.fit import fitted, shared, width_of
-from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words
+from enforcer.cli.viewer.fit import fitted, share_widths, width_of
+from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Paragraph
 from enforcer.cli.views.render import cell
 from enforcer.frontend import advice
 from enforcer.frontend.output import Output
@@ -44,19 +44,19 @@ _BAR = 16  # cells
 
 
 def draw(blocks: Iterable[Block], output: Output) -> None:
-    """Titles, headings and tables have an empty line before them."""
+    """Draw the blocks, with an empty line before each title, heading and table."""
     width, spaced = output.console.width, True
     for block in blocks:
-        heads = isinstance(block, Words) and block.tone in ("title", "heading")
+        heads = isinstance(block, Paragraph) and block.tone in ("title", "heading")
         if not spaced and (heads or isinstance(block, Grid)):
             output.line()
         spaced = heads
         match block:
-            case Words(text, "code") if advice.offers_confirm(text):
+            case Paragraph(text, "code") if advice.offers_confirm(text):
                 output.advise(for_terminal(text, PATH_LIMIT), warned=block.warned, style=_TONES["code"])
-            case Words(text, "code"):  # whoever copies it gets one line
+            case Paragraph(text, "code"):  # whoever copies it gets one line
                 output.console.print(cell(f"  {text}", _TONES["code"]), soft_wrap=True)
-            case Words(text, tone):
+            case Paragraph(text, tone):
                 output.draw(cell(text, _TONES.get(tone, "")))
             case Grid():
                 output.draw(_grid(block, width))
@@ -71,7 +71,7 @@ def _grid(grid: Grid, width: int) -> Table:
     wanted = [max(map(width_of, column)) for column in zip(grid.header, *rows, strict=True)]
     if grid.bars:
         wanted[0] = max(wanted[0], 24)  # so that several such tables line up
-    widths = shared(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
+    widths = share_widths(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
     bar = min(_BAR, width - sum(widths) - 2 * len(widths)) if grid.bars else 0
     table = Table(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="bold")
     for at, name in enumerate(grid.header):
@@ -92,7 +92,7 @@ def _grid(grid: Grid, width: int) -> Table:
 
 
 def _bar(grid: Grid, row: int, width: int) -> Text:
-    """Refusals, and then would-be refusals. Each kind that there is gets a cell."""
+    """Draw a bar of refusals, then would-be refusals. Each kind that occurs gets at least one cell."""
     would = grid.would[row] if grid.would else 0
     whole, refused = (math.ceil(width * each / max(grid.bars)) for each in (grid.bars[row], grid.bars[row] - would))
     if would and refused == whole:
@@ -102,7 +102,7 @@ def _bar(grid: Grid, row: int, width: int) -> Text:
 
 
 def _legend(width: int) -> list[Text]:
-    """No mark is parted from its meaning."""
+    """Wrap the legend so that no mark is separated from its meaning."""
     lines: list[Text] = []
     for mark, style in _MARKS.items():
         entry = Text.assemble((mark, style), " ", MARKS[mark])
@@ -115,11 +115,11 @@ def _legend(width: int) -> list[Text]:
 
 def _lanes(lanes: Lanes, width: int) -> Iterator[Text]:
     names = min(32, max((width_of(for_terminal(node)) for node in lanes.lanes), default=0))
-    room = max(10, min(STEPS, width - names - 3))
+    space = max(10, min(STEPS, width - names - 3))
     for node, lane in lanes.lanes.items():
         marks = "".join(
-            max(lane[at * STEPS // room : (at + 1) * STEPS // room], key=_ORDER.index) for at in range(room)
+            max(lane[at * STEPS // space : (at + 1) * STEPS // space], key=_ORDER.index) for at in range(space)
         )
         runs = [(found[0], _MARKS.get(found[1], "")) for found in re.finditer(r"(.)\1*", marks)]
         yield Text.assemble(fitted(for_terminal(node), names), " |", *runs, "|")
-    yield cell(" " * (names + 1) + lanes.since + lanes.until.rjust(room + 2 - len(lanes.since)), "dim")
+    yield cell(" " * (names + 1) + lanes.since + lanes.until.rjust(space + 2 - len(lanes.since)), "dim")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Chooses round times for the axis of a timeline, in the reader's time zone."""
+"""Choose round times for the axis of a timeline, in the reader's time zone."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from itertools import count, takewhile
 
 from enforcer.cli.viewer.page import Tick
 
-_MOST = 8  # steps between the two ends
+_MAX_STEPS = 8  # steps between the two ends
 _HOUR = 3600
 _DAY = 24 * _HOUR
 _MONTH = 30.44 * _DAY
@@ -25,9 +25,9 @@ def ticks(since_s: float, until_s: float) -> list[Tick]:
     span_s = until_s - since_s
     if span_s <= 0:
         return []
-    step_s = next((each for each in _STEPS_S if span_s <= _MOST * each), 0)
+    step_s = next((each for each in _STEPS_S if span_s <= _MAX_STEPS * each), 0)
     try:
-        times = _each(since_s, step_s) if step_s else _months(since_s, span_s)
+        times = _fixed_steps(since_s, step_s) if step_s else _month_steps(since_s, span_s)
         within = sorted({at_s for at_s in takewhile(lambda at_s: at_s <= until_s, times) if at_s >= since_s})
         roundest = max(within, key=_roundness, default=0)
         return [
@@ -38,7 +38,7 @@ def ticks(since_s: float, until_s: float) -> list[Tick]:
         return []
 
 
-def _each(since_s: float, step_s: int) -> Iterator[float]:
+def _fixed_steps(since_s: float, step_s: int) -> Iterator[float]:
     if step_s <= _HOUR:  # so the hour that comes twice in autumn has its ticks twice
         ahead_s = time.localtime(since_s).tm_gmtoff
         return count(math.floor((since_s + ahead_s) / step_s) * step_s - ahead_s, step_s)
@@ -47,8 +47,8 @@ def _each(since_s: float, step_s: int) -> Iterator[float]:
     return ((_A_MONDAY + number * step).timestamp() for number in count(first))
 
 
-def _months(since_s: float, span_s: float) -> Iterator[float]:
-    step = next((each for each in _STEPS_MONTHS if span_s <= _MOST * each * _MONTH), _STEPS_MONTHS[-1])
+def _month_steps(since_s: float, span_s: float) -> Iterator[float]:
+    step = next((each for each in _STEPS_MONTHS if span_s <= _MAX_STEPS * each * _MONTH), _STEPS_MONTHS[-1])
     began = time.localtime(since_s)
     for month in count(math.ceil((began.tm_year * 12 + began.tm_mon - 1) / step) * step, step):
         yield datetime(month // 12, month % 12 + 1, 1).timestamp()
@@ -60,7 +60,7 @@ def _roundness(at_s: float) -> tuple[bool, ...]:
 
 
 def _label(at_s: float, step_s: int) -> str:
-    """``step_s`` is 0 for steps of months."""
+    """Format the label of a tick. ``step_s`` is 0 for steps of months."""
     at = time.localtime(at_s)
     if not step_s:
         return time.strftime("%Y-%m", at)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer status --cluster``: one row for each node, who holds what, then the findings."""
+"""The view of ``status --cluster``: one row for each node, the leases, then the findings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from rich.console import RenderableType
 from rich.text import Text
 
-from enforcer.audit.sentence import in_zone
+from enforcer.audit.sentence import localize_times
 from enforcer.cli.views import finding_lines
 from enforcer.cli.views.narrow import NarrowTable
 from enforcer.cli.views.render import cell, liveness_cell
@@ -18,31 +18,34 @@ from enforcer.util.json_fields import mapping, mappings, number, text
 
 Facts = Mapping[str, object]
 _HEADER = ("node", "health", "version", "gate", "mode", "policy", "ttl", "LUNs")
-_MOST_SILENT, _MOST_LEASES = 5, 20
-_HEALTH = {"ok": "green", "unknown": "yellow", "warning": "bold yellow", "critical": "bold red"}
-_ORDER = {health: place for place, health in enumerate(_HEALTH)}
+_MAX_SILENT_NODES, _MAX_LEASES = 5, 20
+_HEALTH_STYLES = {"ok": "green", "unknown": "yellow", "warning": "bold yellow", "critical": "bold red"}
+_ORDER = {health: place for place, health in enumerate(_HEALTH_STYLES)}
 
 
-def drawn(data: Facts) -> list[RenderableType]:
-    """The nodes in trouble come last, where the eye ends, so that they do not scroll away."""
+def render(data: Facts) -> list[RenderableType]:
+    """Render the cluster's status. Unhealthy nodes come last, so that they do not scroll away."""
     nodes = sorted(mappings(data, "nodes"), key=lambda node: _ORDER.get(text(node, "health"), 1))
     usual = {key: _most_common(nodes, key) for key in ("version", "policy_digest", "ttl_s")}
     found: list[RenderableType] = [NarrowTable(_HEADER, [_row(node, usual) for node in nodes])]
-    found += [*_silences(data), *_leases(data)]
-    lines = [cell(said, style, 4096) for said, style in finding_lines.lines(answers.with_nodes(data))]
-    if trouble := text(data, "trouble", 1024):
-        lines.append(cell(f"! only this node is shown, the store did not answer: {trouble}", "bold red"))
+    found += [*_silent_node_lines(data), *_leases(data)]
+    lines = [cell(message, style, 4096) for message, style in finding_lines.lines(answers.cluster_findings(data))]
+    if error := text(data, "trouble", 1024):
+        lines.append(cell(f"! only this node is shown, the store did not answer: {error}", "bold red"))
     return [*found, Text(""), *lines] if lines else found
 
 
-def _silences(data: Facts) -> Iterator[Text]:
+def _silent_node_lines(data: Facts) -> Iterator[Text]:
     silent = [node for node in mappings(data, "nodes") if "last_heard" in node]
     silent.sort(key=lambda node: text(node, "last_heard"), reverse=True)
-    for node in silent[:_MOST_SILENT]:
-        heard = text(node, "last_heard")
+    for node in silent[:_MAX_SILENT_NODES]:
+        last_heard = text(node, "last_heard")
         unknown = f"was not heard here since enforcerd started at {text(data, 'listening_since')}"
-        yield cell(f"{text(node, 'node')} {in_zone(f'was last heard at {heard} or earlier' if heard else unknown)}")
-    if more := len(silent[_MOST_SILENT:]):
+        yield cell(
+            f"{text(node, 'node')} "
+            f"{localize_times(f'was last heard at {last_heard} or earlier' if last_heard else unknown)}"
+        )
+    if more := len(silent[_MAX_SILENT_NODES:]):
         yield cell(f"and {more} more, which --json lists")
 
 
@@ -50,7 +53,7 @@ def _leases(data: Facts) -> Iterator[RenderableType]:
     leases = mappings(data, "leases")
     rows = [
         (cell(text(each, "resource")), cell(text(each, "node")), liveness_cell(each), cell(text(each, "use")))
-        for each in leases[:_MOST_LEASES]
+        for each in leases[:_MAX_LEASES]
     ]
     if rows:
         yield from (Text(""), NarrowTable(("lease", "holder", "liveness", "use"), rows))
@@ -63,7 +66,7 @@ def _most_common(nodes: list[Facts], key: str) -> str:
 
 
 def _row(node: Facts, usual: Mapping[str, str]) -> list[Text]:
-    def odd(key: str) -> str:
+    def outlier_style(key: str) -> str:
         return "" if str(node.get(key)) == usual[key] else "yellow"
 
     health = text(node, "health")
@@ -73,18 +76,18 @@ def _row(node: Facts, usual: Mapping[str, str]) -> list[Text]:
     mode = _mode(node)
     return [
         cell(text(node, "node")),
-        cell(health if node.get("live") is True else "silent", _HEALTH.get(health, "")),
-        cell(text(node, "version") or "?", odd("version")),
+        cell(health if node.get("live") is True else "silent", _HEALTH_STYLES.get(health, "")),
+        cell(text(node, "version") or "?", outlier_style("version")),
         cell("?" if gate == "unknown" else gate, "" if gate == "on" else "yellow"),
         cell(mode, "" if mode in ("enforce", "idle") else "yellow"),
-        cell(text(node, "policy_digest")[:8] or "?", odd("policy_digest")),
-        cell(f"{ttl_s:g}s" if isinstance(ttl_s, int | float) else "-", odd("ttl_s")),
+        cell(text(node, "policy_digest")[:8] or "?", outlier_style("policy_digest")),
+        cell(f"{ttl_s:g}s" if isinstance(ttl_s, int | float) else "-", outlier_style("ttl_s")),
         cell(number(guarded, "enforce") + number(guarded, "audit") if guarded else "?"),
     ]
 
 
 def _mode(node: Facts) -> str:
-    """Say in one word what the daemon's mode and its policy come to."""
+    """Sum up the daemon's mode and its policy in one word."""
     guarded = mapping(node, "guarded")
     if not guarded:
         return "?"

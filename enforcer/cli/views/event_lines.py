@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""An event as one line for people."""
+"""Format an event as one human-readable line."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from enforcer.util.json_fields import mapping, number, text, texts
 Event = Mapping[str, object]
 
 
-def line(event: Event) -> str:
-    """Escaped, and on one line whatever the names are."""
+def format_event(event: Event) -> str:
+    """Format an event, escaped and on one line whatever its names contain."""
     missed = " (while enforcerd was away)" if event.get("missed") is True else ""
-    return f"{_when(text(event, 'time'))}  {_sentence(event)}{missed}"
+    return f"{_local_time(text(event, 'time'))}  {_describe(event)}{missed}"
 
 
-def by_whom(facts: Event) -> str:
-    """``mount (session-3.scope, root)``; "" if nothing is known."""
+def format_caller(facts: Event) -> str:
+    """Format the caller as ``mount (session-3.scope, root)``, or return "" if it is unknown."""
     by = mapping(facts, "by")
     uid = by.get("uid")
     user = "" if not isinstance(uid, int) else "root" if uid == 0 else f"uid {uid}"
@@ -27,16 +27,16 @@ def by_whom(facts: Event) -> str:
     return f"{text(by, 'program')} ({more})" if more else text(by, "program")
 
 
-def where(facts: Event) -> str:
-    """The mount points."""
+def format_targets(facts: Event) -> str:
+    """Format the mount points."""
     return " and ".join(texts(facts, "targets")) or "no mount point"
 
 
-def _sentence(event: Event) -> str:
+def _describe(event: Event) -> str:
     kind = text(event, "event")
     match kind:
         case events.MOUNTED | events.GONE:
-            return _mount(kind, event)
+            return _describe_mount(kind, event)
         case events.LEASE_TAKEN:
             return f"the lease of {text(event, 'resource')} is held here ({text(event, 'mode')}, {_token(event)})"
         case events.LEASE_GONE:
@@ -51,22 +51,22 @@ def _sentence(event: Event) -> str:
     return kind
 
 
-def _mount(kind: str, event: Event) -> str:
+def _describe_mount(kind: str, event: Event) -> str:
     what = f"{text(mapping(event, 'device'), 'name')} ({text(event, 'fstype') or 'filesystem'})"
     if kind == events.GONE:
         unguarded = text(event, "why") == "unguarded"
-        return f"{what} is {'not guarded' if unguarded else 'not mounted'} any more; it was at {where(event)}"
-    by = by_whom(event)
+        return f"{what} is {'not guarded' if unguarded else 'not mounted'} any more; it was at {format_targets(event)}"
+    by = format_caller(event)
     only = ", read-only" if event.get("read_only") is True else ""
-    return f"{what} is mounted at {where(event)}{only}{f', by {by}' if by else ''}"
+    return f"{what} is mounted at {format_targets(event)}{only}{f', by {by}' if by else ''}"
 
 
 def _token(event: Event) -> str:
     return f"token {number(event, 'token')}"
 
 
-def _when(told: str) -> str:
+def _local_time(timestamp: str) -> str:
     try:
-        return datetime.fromisoformat(told).astimezone().strftime("%Y-%m-%d %H:%M:%S")
+        return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M:%S")
     except ValueError:
-        return told
+        return timestamp

@@ -9,7 +9,7 @@ from itertools import groupby
 from enforcer.health import answers
 from enforcer.model.findings import Finding, Severity
 
-_MOST = 5  # of one code
+_MAX_PER_CODE = 5  # of one code
 _STYLES = {Severity.CRITICAL: "bold red", Severity.WARNING: "bold yellow", Severity.INFO: ""}
 
 
@@ -17,7 +17,7 @@ def line(found: Finding) -> str:
     return f"{found.message} [{found.code}{', accepted' if found.accepted else ''}]"
 
 
-def of_status(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
+def status_lines(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
     """Yield the last lines of ``enforcer status``."""
     return lines(answers.findings(status))
 
@@ -27,11 +27,11 @@ def lines(found: Iterable[Finding]) -> Iterator[tuple[str, str]]:
     for (code, accepted), group in groupby(found, key=lambda each: (each.code, each.accepted)):
         alike = [*group]
         style = "dim" if accepted else _STYLES[alike[0].severity]
-        shown = alike[:_MOST]
+        shown = alike[:_MAX_PER_CODE]
         for index, each in enumerate(shown):
             yield f"! {line(each)}", style
             last = index == len(shown) - 1
-            if last and len(alike) > _MOST:
-                yield f"! and {len(alike) - _MOST} more, which --json lists [{code}]", style
+            if last and len(alike) > _MAX_PER_CODE:
+                yield f"! and {len(alike) - _MAX_PER_CODE} more, which --json lists [{code}]", style
             if not accepted and (last or shown[index + 1].remedy != each.remedy):
                 yield f"  remedy: {each.remedy}", ""

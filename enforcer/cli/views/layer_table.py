@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer who DEVICE``: one row a layer, so that they can be read against each other. Fits 80 columns.
+"""The view of ``who DEVICE``: one row for each layer, for comparison, within 80 columns.
 
-A layer that has nothing to say still has its row: an empty place on the disk is an answer, too.
+A layer with nothing to report still has its row: an empty place on the disk is an answer, too.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from typing import Final
 from rich.console import RenderableType
 from rich.text import Text
 
-from enforcer.cli.doubt import doubt
+from enforcer.cli.doubt import uncertainty_reason
 from enforcer.cli.views.narrow import NarrowTable
-from enforcer.cli.views.render import cell, fencing, keys, nameless, pools
+from enforcer.cli.views.render import cell, fencing_advice, pool_tables, reservation_tables, why_unidentified
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 
 Row = tuple[str, str, str]  # layer, whom it names, what it says
-SENTENCE: Final = 1024
-_DISK: Final = {
+MAX_SENTENCE_LENGTH: Final = 1024
+_MARK_LABELS: Final = {
     "ext4-mmp": "ext4 MMP",
     "ocfs2-slot": "OCFS2 slots",
     "sanlock": "sanlock",
@@ -28,49 +28,60 @@ _DISK: Final = {
 _FREE: Final = "-"
 
 
-def drawn(data: Mapping[str, object]) -> list[RenderableType]:
-    """A table for each device, then what does not agree, where the eye ends."""
+def render(data: Mapping[str, object]) -> list[RenderableType]:
+    """Render a table for each device. The disagreements come last, where the eye ends."""
     found: list[RenderableType] = []
     devices = {text(device, "dev"): device for device in mappings(data, "devices")}
     for layers in mappings(data, "layers"):
         name = f"{text(layers, 'name')} ({text(layers, 'dev')})"
         found.append(cell(f"{name} = {', '.join(texts(layers, 'resources')) or 'nothing that can be leased'}", "bold"))
-        told = (*_name(devices.get(text(layers, "dev"), {})), *rows(layers, in_doubt=bool(doubt(data))))
-        cells = [(cell(f"  {layer}"), cell(names), cell(says, limit=SENTENCE)) for layer, names, says in told]
+        all_rows = (
+            *_name_rows(devices.get(text(layers, "dev"), {})),
+            *rows(layers, uncertain=bool(uncertainty_reason(data))),
+        )
+        cells = [
+            (cell(f"  {layer}"), cell(names), cell(description, limit=MAX_SENTENCE_LENGTH))
+            for layer, names, description in all_rows
+        ]
         found += [NarrowTable(("  layer", "names", "says"), cells, sentences=True), Text("")]
-    for table in (*pools(data), *keys(data)):
+    for table in (*pool_tables(data), *reservation_tables(data)):
         found += [table, Text("")]
     for lease in mappings(data, "leases"):
-        found += fencing(lease)
-    said = texts(data, "disagreements")
-    found += [cell(f"! {line}", "bold red", SENTENCE) for line in said]
-    return found if said else [*found, Text("all layers agree", style="green")]
+        found += fencing_advice(lease)
+    disagreements = texts(data, "disagreements")
+    found += [cell(f"! {line}", "bold red", MAX_SENTENCE_LENGTH) for line in disagreements]
+    return found if disagreements else [*found, Text("all layers agree", style="green")]
 
 
-def _name(device: Mapping[str, object]) -> Iterator[Row]:
-    """Where the name of the LUN came from. An older daemon does not say."""
+def _name_rows(device: Mapping[str, object]) -> Iterator[Row]:
+    """Yield the row for the origin of the LUN's name. An older daemon does not report it."""
     if named_by := text(device, "named_by"):
         yield "name", "this node", f"from {named_by}"
-    elif why := nameless(device):
+    elif why := why_unidentified(device):
         yield "name", _FREE, why
 
 
-def rows(layers: Mapping[str, object], *, in_doubt: bool = False) -> Iterator[Row]:
-    """List the layers of one device, from the cluster down to the disk. With ``in_doubt``, none says "free"."""
+def rows(layers: Mapping[str, object], *, uncertain: bool = False) -> Iterator[Row]:
+    """List the layers of one device, from the cluster down to the disk.
+
+    With ``uncertain``, none is shown as "free".
+    """
     store = mapping(layers, "store")
     leases = mappings(store, "leases")
     if text(store, "trouble"):
-        yield text(store, "kind"), "?", f"did not answer: {text(store, 'trouble', SENTENCE)}"
-    elif not leases and in_doubt:
+        yield text(store, "kind"), "?", f"did not answer: {text(store, 'trouble', MAX_SENTENCE_LENGTH)}"
+    elif not leases and uncertain:
         yield f"store ({text(store, 'kind')})", "?", "lists no lease"
     elif not leases:
         yield f"store ({text(store, 'kind')})", _FREE, "free"
     for lease in leases:
         holder, facts = mapping(lease, "holder"), mapping(lease, "facts")
         use = " ".join(filter(None, (text(facts, "fstype"), text(facts, "target"), text(facts, "comm"))))
-        says = f"{text(lease, 'mode')} of {text(lease, 'resource')}, token {number(lease, 'token')}"
-        says += f", {text(lease, 'liveness')}, guarantee {text(lease, 'guarantee')}, since {text(lease, 'since')}"
-        yield f"store ({text(store, 'kind')})", text(holder, "node"), f"{says}; {use}" if use else says
+        description = f"{text(lease, 'mode')} of {text(lease, 'resource')}, token {number(lease, 'token')}"
+        description += (
+            f", {text(lease, 'liveness')}, guarantee {text(lease, 'guarantee')}, since {text(lease, 'since')}"
+        )
+        yield f"store ({text(store, 'kind')})", text(holder, "node"), f"{description}; {use}" if use else description
     for use_of in {(text(x, "node"), text(x, "says")): x for x in mappings(layers, "conflicts")}.values():
         leased = text(use_of, "node") in texts(use_of, "holders")  # both sides of a hand-over are
         yield (
@@ -78,38 +89,40 @@ def rows(layers: Mapping[str, object], *, in_doubt: bool = False) -> Iterator[Ro
             text(use_of, "node"),
             f"{text(use_of, 'says')} there{'' if leased else ', without a lease'}",
         )
-    yield _cluster(mapping(layers, "cluster"))
+    yield _cluster_row(mapping(layers, "cluster"))
     held = [f"token {number(h, 'token')}, {text(h, 'hold')}" for h in mappings(layers, "enforcerd")]
     yield "enforcerd", "this node" if held else _FREE, "; ".join(held) or "holds nothing of it"
-    yield _kernel(mapping(layers, "kernel"), in_doubt=in_doubt)
-    yield _proc(mapping(layers, "proc"))
-    yield from _disk(mapping(layers, "disk"))
+    yield _kernel_row(mapping(layers, "kernel"), uncertain=uncertain)
+    yield _proc_row(mapping(layers, "proc"))
+    yield from _disk_rows(mapping(layers, "disk"))
 
 
-def _cluster(cluster: Mapping[str, object]) -> Row:
+def _cluster_row(cluster: Mapping[str, object]) -> Row:
     if text(cluster, "kind") == "none":
         return "cluster", _FREE, "no cluster manager"
     runs_on = cluster.get("runs_on")
     where = ", ".join(texts(cluster, "runs_on")) if isinstance(runs_on, list) else ""
-    says = "runs nowhere" if isinstance(runs_on, list) and not where else "runs there" if where else "not managed"
-    return text(cluster, "kind"), where or _FREE, f"{says}, quorum {text(cluster, 'quorum')}"
+    description = (
+        "runs nowhere" if isinstance(runs_on, list) and not where else "runs there" if where else "not managed"
+    )
+    return text(cluster, "kind"), where or _FREE, f"{description}, quorum {text(cluster, 'quorum')}"
 
 
-def _kernel(kernel: Mapping[str, object], *, in_doubt: bool) -> Row:
+def _kernel_row(kernel: Mapping[str, object], *, uncertain: bool) -> Row:
     state, left = text(kernel, "state"), kernel.get("deadline_in_s")
-    if in_doubt and state == "free":
+    if uncertain and state == "free":
         state = "no lease here"
-    says = f"{state}, token {number(kernel, 'token')}" if number(kernel, "token") else state
+    description = f"{state}, token {number(kernel, 'token')}" if number(kernel, "token") else state
     if state == "live" and isinstance(left, int | float):
-        says += f", deadline {f'in {left:.0f} s' if left > 0 else f'passed {-left:.0f} s ago'}"
-    says += f", uses {number(kernel, 'uses')}"
+        description += f", deadline {f'in {left:.0f} s' if left > 0 else f'passed {-left:.0f} s ago'}"
+    description += f", uses {number(kernel, 'uses')}"
     if number(kernel, "inflight"):
-        says += f", opens under way {number(kernel, 'inflight')}"
+        description += f", opens under way {number(kernel, 'inflight')}"
     rule = text(kernel, "rule")
-    return "kernel", "this node" if state == "live" else _FREE, f"{says}, by {rule}" if rule else says
+    return "kernel", "this node" if state == "live" else _FREE, f"{description}, by {rule}" if rule else description
 
 
-def _proc(proc: Mapping[str, object]) -> Row:
+def _proc_row(proc: Mapping[str, object]) -> Row:
     found = [f"mounted at {place}" for place in texts(proc, "mounted_at")]
     found += ["active swap"] if proc.get("swap") is True else []
     found += [f"held by {name}" for name in texts(proc, "holders")]
@@ -117,7 +130,7 @@ def _proc(proc: Mapping[str, object]) -> Row:
     return "/proc", "this node" if text(proc, "says") else _FREE, "; ".join(found) or "not in use"
 
 
-def _disk(disk: Mapping[str, object]) -> Iterator[Row]:
+def _disk_rows(disk: Mapping[str, object]) -> Iterator[Row]:
     if text(disk, "unread"):
         yield "disk", "?", f"cannot be read: {text(disk, 'unread')}"
         return
@@ -131,11 +144,11 @@ def _disk(disk: Mapping[str, object]) -> Iterator[Row]:
             else ""
         )
         yield (
-            _DISK.get(text(mark, "layer"), text(mark, "layer")),
+            _MARK_LABELS.get(text(mark, "layer"), text(mark, "layer")),
             text(mark, "owner") or "?",
-            (text(mark, "says", SENTENCE) + moves),
+            (text(mark, "says", MAX_SENTENCE_LENGTH) + moves),
         )
-    missing = [shown for layer, shown in _DISK.items() if layer not in {text(m, "layer") for m in marks}]
+    missing = [shown for layer, shown in _MARK_LABELS.items() if layer not in {text(m, "layer") for m in marks}]
     if missing:
         yield "disk", _FREE, f"no mark of {', '.join(missing)}"
     reserved = mapping(disk, "reservation")
@@ -149,5 +162,5 @@ def _disk(disk: Mapping[str, object]) -> Iterator[Row]:
     allowed = "this node may write" if reserved.get("ours") is True else "this node may not write"
     if reserved.get("ours") is None:
         allowed = "this node cannot tell whether it may write"
-    says = f"{text(reserved, 'kind')}, key {text(reserved, 'key')}; {allowed}"
-    yield "SCSI PR", holders or text(reserved, "key"), f"{says}; registered: {keys}" if keys else says
+    description = f"{text(reserved, 'kind')}, key {text(reserved, 'key')}; {allowed}"
+    yield "SCSI PR", holders or text(reserved, "key"), f"{description}; registered: {keys}" if keys else description

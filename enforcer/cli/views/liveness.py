@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The word for a lease's liveness on the screen."""
+"""The display label for a lease's liveness."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from enforcer.util.json_fields import text
 
 
 def liveness(lease: Mapping[str, object]) -> str:
-    """On the screen, "silent" only means that a node has no session. JSON has it for a lease that time has freed."""
+    """Return the label for a lease's liveness.
+
+    On the screen, "silent" only means that a node has no session. JSON uses it for an expired lease.
+    """
     value = text(lease, "liveness")
     return "expired" if value == "silent" else value

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tables for ``who``. They fit the terminal, and break lines only at blanks, so every name can be copied."""
+"""Tables for ``who`` that fit the terminal, and break lines only at blanks.
+
+So every name can be copied.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from enforcer.frontend.output import Output
 
 _GAP = 2
 _INDENT = 4
-_LEAST = 24  # columns that make it worthwhile to wrap a sentence beside its row
+_MIN_WRAP_WIDTH = 24  # columns that make it worthwhile to wrap a sentence beside its row
 
 
 class NarrowTable:
@@ -37,40 +40,40 @@ class NarrowTable:
         kept = max(1, sum(end - _GAP <= width for end in accumulate(widths)))
         at = sum(widths[:-1])
         for row in self._rows:
-            if self._sentences and kept == len(row) - 1 and width - at >= max(_LEAST, _longest_word(row[-1])):
-                first, *others = _filled(row[-1].split(" "), width - at)
+            if self._sentences and kept == len(row) - 1 and width - at >= max(_MIN_WRAP_WIDTH, _longest_word(row[-1])):
+                first, *others = _wrap(row[-1].split(" "), width - at)
                 yield _side_by_side([*row[:-1], first], widths)
                 yield from (Text(" " * at) + line for line in others)
                 continue
             yield _side_by_side(row[:kept], widths)
             if row is not self._rows[0]:
-                yield from self._below(row, kept, width)
+                yield from self._overflow_lines(row, kept, width)
 
-    def _below(self, row: Sequence[Text], kept: int, width: int) -> Iterator[Text]:
-        """The cells that found no room beside the first ``kept``."""
+    def _overflow_lines(self, row: Sequence[Text], kept: int, width: int) -> Iterator[Text]:
+        """Yield lines with the cells that do not fit beside the first ``kept``."""
         pieces: list[Text] = []
         for label, value in zip(self._header[kept:], row[kept:], strict=True):
             if value.plain:
                 piece = Text.assemble((f"{label}: ", "dim"), value)
                 pieces += [piece + " "] if piece.cell_len < width - _INDENT else piece.split(" ")
-        for line in _filled(pieces, width - _INDENT) if pieces else ():
+        for line in _wrap(pieces, width - _INDENT) if pieces else ():
             line.rstrip()
             yield Text(" " * max(0, min(_INDENT, width - line.cell_len))) + line
 
 
-class _Sentence:
+class _WrappedText:
     """A text that is wrapped only at blanks."""
 
     def __init__(self, text: Text) -> None:
         self._text = text
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        return _segments(_filled(self._text.split(" "), options.max_width), console)
+        return _segments(_wrap(self._text.split(" "), options.max_width), console)
 
 
-def draw(output: Output, things: Iterable[RenderableType]) -> None:
+def draw(output: Output, renderables: Iterable[RenderableType]) -> None:
     """Draw tables and sentences. A name that is wider than the terminal stays whole, too."""
-    wrapped = (_Sentence(x) if isinstance(x, Text) and not offers_confirm(x.plain) else x for x in things)
+    wrapped = (_WrappedText(x) if isinstance(x, Text) and not offers_confirm(x.plain) else x for x in renderables)
     output.draw(*wrapped, crop=False)
 
 
@@ -90,8 +93,8 @@ def _longest_word(text: Text) -> int:
     return max(word.cell_len for word in text.split(" "))
 
 
-def _filled(pieces: Iterable[Text], width: int) -> list[Text]:
-    """Lines of whole pieces, with a blank between two."""
+def _wrap(pieces: Iterable[Text], width: int) -> list[Text]:
+    """Wrap whole pieces into lines, with a blank between two."""
     lines: list[Text] = []
     for piece in pieces:
         if lines and lines[-1].cell_len + 1 + piece.cell_len <= width:

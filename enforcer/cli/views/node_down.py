@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What would become of each lease if some nodes died now. The ways are those of docs/takeover.md."""
+"""Predict what happens to each lease if some nodes die now, as docs/takeover.md describes."""
 
 from __future__ import annotations
 
@@ -8,17 +8,21 @@ from dataclasses import dataclass
 from shlex import quote
 
 from enforcer.model.lease_names import is_name
-from enforcer.settings import Fencing
-from enforcer.util.argparser import meant
+from enforcer.settings import FencingSettings
+from enforcer.util.argparser import did_you_mean
 from enforcer.util.errors import EnforcerError
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
-Told = Mapping[str, object]
+DaemonAnswer = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)
-class Fate:
-    """``outcome``: free, by-time, preempted, fenced, stranded or unknown. ``takers``: live nodes that see the LUN."""
+class LeaseForecast:
+    """The predicted outcome for one lease.
+
+    ``outcome`` is free, by-time, preempted, fenced, stranded or unknown. ``takers`` are the live nodes that see the
+    LUN.
+    """
 
     resource: str
     node: str
@@ -29,15 +33,20 @@ class Fate:
     command: str = ""
 
 
-def fates(down: Collection[str], who: Told, status: Told, fencing: Fencing) -> list[Fate]:
-    """By the daemon's answers to ``who`` and ``status``, and this node's fence agents. Raises EnforcerError."""
-    if trouble := text(who, "trouble"):
-        raise EnforcerError(f"the leases are not known: {trouble}", hint="enforcer status")
+def forecast_leases(
+    down: Collection[str], who: DaemonAnswer, status: DaemonAnswer, fencing: FencingSettings
+) -> list[LeaseForecast]:
+    """Predict the outcome for each lease of the nodes in ``down``. Raises EnforcerError.
+
+    It uses the daemon's answers to ``who`` and ``status``, and this node's fence agents.
+    """
+    if error := text(who, "trouble"):
+        raise EnforcerError(f"the leases are not known: {error}", hint="enforcer status")
     nodes = mappings(who, "nodes")
     known = {text(who, "node"), *(text(node, "node") for node in nodes)}
     for name in down:
         if name not in known:
-            raise EnforcerError(f"there is no node {name}{meant(name, known)}", hint="enforcer who lists them")
+            raise EnforcerError(f"there is no node {name}{did_you_mean(name, known)}", hint="enforcer who lists them")
     left = {text(x, "node"): {*texts(x, "luns")} for x in nodes if x.get("live") and text(x, "node") not in down}
     found = []
     for lease in mappings(who, "leases"):
@@ -45,11 +54,11 @@ def fates(down: Collection[str], who: Told, status: Told, fencing: Fencing) -> l
         if node in down:
             takers = sorted(name for name, luns in left.items() if is_name(resource) or resource.split("/")[0] in luns)
             use = text(mapping(lease, "facts"), "target") or text(mapping(lease, "facts"), "comm")
-            found.append(Fate(resource, node, use, takers, *_outcome(lease, status, fencing)))
+            found.append(LeaseForecast(resource, node, use, takers, *_outcome(lease, status, fencing)))
     return found
 
 
-def _outcome(lease: Told, status: Told, fencing: Fencing) -> tuple[str, str, str]:
+def _outcome(lease: DaemonAnswer, status: DaemonAnswer, fencing: FencingSettings) -> tuple[str, str, str]:
     node, boot_id = (text(mapping(lease, "holder"), key) for key in ("node", "boot_id"))
     guarantee, store = text(lease, "guarantee"), text(mapping(status, "store"), "kind")
     confirm = f"enforcer fence confirm {quote(node)} --boot-id {quote(boot_id)}"

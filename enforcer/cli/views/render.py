@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from enforcer.audit.read.view import parse_time
-from enforcer.audit.sentence import local
+from enforcer.audit.sentence import to_local_time
 from enforcer.cli import doubt as cli_doubt
 from enforcer.cli.views.liveness import liveness
 from enforcer.cli.views.narrow import NarrowTable
@@ -22,23 +22,23 @@ from enforcer.util.json_fields import mapping, mappings, number, text, texts
 from enforcer.util.plural import counted
 
 STYLES = {"permit": "green", "refuse": "bold red", "would-refuse": "yellow"}
-_MOST_WAITING = 3
-_LIVENESS = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
-_STATES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow", "conflict": "bold red"}
+_MAX_WAITING_SHOWN = 3
+_LIVENESS_STYLES = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
+_STATE_STYLES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow", "conflict": "bold red"}
 
 
 def cell(value: object, style: str = "", limit: int = PATH_LIMIT) -> Text:
-    """Text that shows what it holds and does nothing."""
+    """Return an escaped text that cannot act on the terminal."""
     return Text(for_terminal(str(value), limit), style=style, overflow="fold")
 
 
 def explanation(found: Explanation, effect: str) -> list[Table | Text]:
-    """``explain``: a headline, labelled lines, and what to type."""
+    """Render the view of ``explain``: a headline, labelled lines, and the commands to type."""
     grid = Table.grid(padding=(0, 2, 0, 0))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
-    for label, said in found.rows:
-        grid.add_row(Text("  " + label), cell(said))
+    for label, message in found.rows:
+        grid.add_row(Text("  " + label), cell(message))
     inside = [*takewhile(lambda step: not advice.offers_confirm(step), found.next_steps)]  # a table would fold it
     for index, step in enumerate(inside):
         grid.add_row(Text("" if index else "  next", style="bold"), cell(step, "bold"))
@@ -48,7 +48,7 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
 
 
 def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Table | Text]:
-    """``status``: one screen, troubles last, where the eye ends."""
+    """Render the view of ``status``: one screen, with the problems last, where the eye ends."""
     from enforcer.cli.views import finding_lines
 
     store, kernel, keeper = mapping(data, "store"), mapping(data, "kernel"), mapping(data, "keeper")
@@ -57,7 +57,7 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
     grid.add_column(overflow="fold")
     grid.add_row("node", cell(f"{text(data, 'node')}, boot id {text(data, 'boot_id')}"))
     grid.add_row("session", cell(text(data, "session")))
-    grid.add_row("enforcing", _enforcing(data))
+    grid.add_row("enforcing", _enforcing_cell(data))
     policy = f"generation {number(data, 'generation')}, digest {text(data, 'policy_digest')[:16]}"
     grid.add_row("policy", cell(policy))
     _add_store(grid, store)
@@ -75,13 +75,17 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         )
         worst = f"; a holder that cuts itself off is taken over within {_plain(lost.get('worst_takeover_s'))} s"
         older = data.get("self_fencing_leases")
-        kept = f"; do not pause this machine: it has {_some(older, 'older lease')} with self-fencing" if older else ""
+        kept = (
+            f"; do not pause this machine: it has {_counted(older, 'older lease')} with self-fencing" if older else ""
+        )
         grid.add_row("if lost", cell(promise + (kept if text(lost, "guarantee") == "none" else worst)))
     programs = kernel.get("programs")
     count = len(programs) if isinstance(programs, list) else _plain(programs)
-    trouble = bool(kernel.get("misses") or kernel.get("drops"))
-    kept = f"{count} programs, {_some(kernel.get('misses'), 'miss', 'misses')}, {_some(kernel.get('drops'), 'drop')}"
-    grid.add_row("kernel", cell(kept, "yellow" if trouble else ""))
+    has_losses = bool(kernel.get("misses") or kernel.get("drops"))
+    kept = (
+        f"{count} programs, {_counted(kernel.get('misses'), 'miss', 'misses')}, {_counted(kernel.get('drops'), 'drop')}"
+    )
+    grid.add_row("kernel", cell(kept, "yellow" if has_losses else ""))
     _add_versions(grid, data)
     grid.add_row("devices", cell(number(data, "devices")))
     if guarded := mapping(data, "guarded"):  # without the words "mode enforce", for which scripts search
@@ -93,11 +97,11 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         counts = (f"{name} {_plain(value)}" for name, value in mapping(data, "counters").items())
         grid.add_row("counters", cell(", ".join(counts)))
     _add_waiting(grid, data)
-    return [grid, *(cell(said, style, 4096) for said, style in finding_lines.of_status(data))]
+    return [grid, *(cell(message, style, 4096) for message, style in finding_lines.status_lines(data))]
 
 
-def _enforcing(data: Mapping[str, object]) -> Text:
-    """Say whether the gate is in force, and whether it refuses anything. Scripts search for the first words."""
+def _enforcing_cell(data: Mapping[str, object]) -> Text:
+    """Show if the gate is in force, and if it refuses anything. Scripts search for the first words."""
     mode = text(data, "mode")
     guarded = mapping(data, "guarded")
     if data.get("enforcing") is not True:
@@ -111,7 +115,7 @@ def _enforcing(data: Mapping[str, object]) -> Text:
 
 def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:
     """Add the callers that have waited longest."""
-    shown = mappings(data, "waiting")[:_MOST_WAITING]
+    shown = mappings(data, "waiting")[:_MAX_WAITING_SHOWN]
     for index, caller in enumerate(shown):
         grid.add_row("" if index else "waiting", cell(waiting_caller(caller).lstrip(), "yellow"))
     if shown and (more := number(mapping(data, "counters"), "waiting") - len(shown)) > 0:
@@ -119,7 +123,7 @@ def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:
 
 
 def _add_store(grid: Table, store: Mapping[str, object]) -> None:
-    """Whether the store answers, and why it grants nothing."""
+    """Add a row that shows if the store answers, and why it grants nothing."""
     reachable = store.get("reachable") is True and store.get("no_session") is not True
     reach = "reachable" if reachable else "NOT REACHABLE: guarded devices are refused"
     if store.get("no_session") is True:
@@ -128,12 +132,12 @@ def _add_store(grid: Table, store: Mapping[str, object]) -> None:
         reach = "STOPPED: guarded devices are refused until enforcer store rebuild"
     detail = f", {text(store, 'detail')}" if text(store, "detail") else ""
     ttl = f", time to live {_plain(store.get('ttl_s'))} s" if store.get("ttl_s") else ""
-    said = f"{text(store, 'kind')}: {reach}{ttl}{detail}"
-    grid.add_row("store", cell(said, "green" if reachable else "bold red"))
+    message = f"{text(store, 'kind')}: {reach}{ttl}{detail}"
+    grid.add_row("store", cell(message, "green" if reachable else "bold red"))
 
 
 def _add_versions(grid: Table, data: Mapping[str, object]) -> None:
-    """This daemon's version, and the nodes that have another one."""
+    """Add this daemon's version, and the nodes that have another one."""
     if text(data, "version"):
         grid.add_row("version", cell(text(data, "version")))
     for other in mappings(data, "other_versions"):
@@ -143,68 +147,78 @@ def _add_versions(grid: Table, data: Mapping[str, object]) -> None:
 
 
 def _add_cluster(grid: Table, cluster: Mapping[str, object]) -> None:
-    """One line about the cluster manager; none where nobody is asked."""
+    """Add a row about the cluster manager, if the daemon asks one."""
     if text(cluster, "view") not in ("", "none"):
         style = "green" if text(cluster, "quorum") == "held" else "bold red"
         grid.add_row("cluster", cell(text(cluster, "detail"), style))
 
 
 def who_tables(data: Mapping[str, object]) -> list[RenderableType]:
-    """``who``: leases, then this node's devices, the guarded ones first, then nodes, then what does not agree."""
-    drawn: list[RenderableType] = []
+    """Render the view of ``who``: leases, devices (guarded first), nodes, then disagreements."""
+    renderables: list[RenderableType] = []
     leases = mappings(data, "leases")
     if leases:
-        drawn.append(_leases(leases))
-    elif cli_doubt.doubt(data):
-        drawn.append(Text("the leases are not known", style="yellow"))
+        renderables.append(_lease_table(leases))
+    elif cli_doubt.uncertainty_reason(data):
+        renderables.append(Text("the leases are not known", style="yellow"))
     else:
-        drawn.append(Text("no leases", style="dim"))
-    for table in pools(data):
-        drawn += [Text(""), table]
+        renderables.append(Text("no leases", style="dim"))
+    for table in pool_tables(data):
+        renderables += [Text(""), table]
     devices = mappings(data, "devices")
     if devices:
-        drawn += [Text(""), _devices(sorted(devices, key=_guarded_first))]
+        renderables += [Text(""), _device_table(sorted(devices, key=_guarded_first))]
     nodes = mappings(data, "nodes")
     if nodes:
-        drawn += [Text(""), _nodes(nodes)]
-    for table in keys(data):
-        drawn += [Text(""), table]
+        renderables += [Text(""), _node_table(nodes)]
+    for table in reservation_tables(data):
+        renderables += [Text(""), table]
     for lease in leases:
-        drawn += fencing(lease)
+        renderables += fencing_advice(lease)
     cluster = mapping(data, "cluster")
     if text(cluster, "view") not in ("", "none"):
-        drawn += [Text(""), cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red")]
-    drawn += [cell(f"! {said}", "bold red") for said in _not_offered(data)]
-    return drawn
+        renderables += [
+            Text(""),
+            cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red"),
+        ]
+    renderables += [cell(f"! {message}", "bold red") for message in _other_disagreements(data)]
+    return renderables
 
 
-def _not_offered(data: Mapping[str, object]) -> list[str]:
-    """List the disagreements, except those about a stranded holder: :func:`fencing` has shown their command."""
+def _other_disagreements(data: Mapping[str, object]) -> list[str]:
+    """List the disagreements, except those about a stranded holder.
+
+    :func:`fencing_advice` has shown their command.
+    """
     stranded = (lease for lease in mappings(data, "leases") if text(lease, "liveness") == "stranded")
     boots = {text(mapping(lease, "holder"), "boot_id") for lease in stranded} - {""}
-    said = texts(data, "disagreements")
+    messages = texts(data, "disagreements")
     if "disagreements_about" not in data:
-        return [each for each in said if _boot_in_old_daemons_line(each) not in boots]
+        return [each for each in messages if _boot_in_old_daemons_line(each) not in boots]
     shown = {text(each, "message") for each in mappings(data, "disagreements_about") if text(each, "boot_id") in boots}
-    return [each for each in said if each not in shown]
+    return [each for each in messages if each not in shown]
 
 
-def _boot_in_old_daemons_line(said: str) -> str:
-    return said.rpartition(" --boot-id ")[2]
+def _boot_in_old_daemons_line(message: str) -> str:
+    return message.rpartition(" --boot-id ")[2]
 
 
-def fencing(lease: Mapping[str, object]) -> list[Table | Text]:
-    """What to type about a lease that is stranded; nothing for any other."""
+def fencing_advice(lease: Mapping[str, object]) -> list[Table | Text]:
+    """Render the command to type for a stranded lease, and nothing for any other."""
     if text(lease, "liveness") != "stranded":
         return []
     node, boot = text(mapping(lease, "holder"), "node"), text(mapping(lease, "holder"), "boot_id")
-    said = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
-    doubt = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
-    return [*doubt, cell(said, "bold yellow"), cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold")]
+    message = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
+    uncertainty = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
+    return [
+        *uncertainty,
+        cell(message, "bold yellow"),
+        cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold"),
+    ]
 
 
-def pools(data: Mapping[str, object]) -> list[NarrowTable]:
-    """The table of leased arrays and pools; nothing if there is none."""
+def pool_tables(data: Mapping[str, object]) -> list[NarrowTable]:
+    """Return the table of leased arrays and pools, or nothing if there is none."""
     rows = [
         (
             cell(text(pool, "name") or text(pool, "resource")),
@@ -218,8 +232,8 @@ def pools(data: Mapping[str, object]) -> list[NarrowTable]:
     return [NarrowTable(("pool", "kind", "holder", "devices here", "disks"), rows)] if rows else []
 
 
-def keys(data: Mapping[str, object]) -> list[NarrowTable]:
-    """The table of reservations, with a row for each key; nothing if there is none."""
+def reservation_tables(data: Mapping[str, object]) -> list[NarrowTable]:
+    """Return the table of reservations, with a row for each key, or nothing if there is none."""
     rows = [
         (
             cell(text(lun, "lun")),
@@ -240,13 +254,13 @@ def _key_state(key: Mapping[str, object], unread: str) -> str:
     return "holds" if key.get("holds") is True else "registered" if key.get("registered") is True else "not registered"
 
 
-def _leases(leases: Sequence[Mapping[str, object]]) -> NarrowTable:
+def _lease_table(leases: Sequence[Mapping[str, object]]) -> NarrowTable:
     header = ("lease", "mode", "holder", "liveness", "since", "token", "use")
     rows = []
     for lease in leases:
         holder, facts = mapping(lease, "holder"), mapping(lease, "facts")
         use = " ".join(filter(None, (text(facts, "fstype"), text(facts, "target"), text(facts, "comm"))))
-        began = local(parse_time(text(lease, "since")))
+        began = to_local_time(parse_time(text(lease, "since")))
         row = (
             cell(text(lease, "resource")),
             cell(text(lease, "mode")),
@@ -261,7 +275,7 @@ def _leases(leases: Sequence[Mapping[str, object]]) -> NarrowTable:
 
 
 def liveness_cell(lease: Mapping[str, object]) -> Text:
-    return cell(liveness(lease), _LIVENESS.get(liveness(lease), ""))
+    return cell(liveness(lease), _LIVENESS_STYLES.get(liveness(lease), ""))
 
 
 def _guarded_first(device: Mapping[str, object]) -> tuple[bool, bool]:
@@ -269,18 +283,18 @@ def _guarded_first(device: Mapping[str, object]) -> tuple[bool, bool]:
     return state == "unguarded" or bool(text(device, "system")), state == "unknown"
 
 
-def _devices(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
+def _device_table(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
     header = ("device", "dev", "state", "uses", "rule", "seen by", "resources", "named by")
     rows = []
     for device in devices:
         state = "reader" if device.get("reader") is True else text(device, "state")
         system = text(device, "system")
         note = text(device, "problem") or (f"system: {system}" if system else "")
-        note = note or (nameless(device) if text(device, "remedy") else "")
+        note = note or (why_unidentified(device) if text(device, "remedy") else "")
         row = (
             cell(text(device, "name")),
             cell(text(device, "dev")),
-            cell(state, _STATES.get(state, "")),
+            cell(state, _STATE_STYLES.get(state, "")),
             cell(_plain(device.get("uses"))),
             cell(text(device, "rule")),
             cell(" ".join(texts(device, "seen_by"))),
@@ -291,12 +305,12 @@ def _devices(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
     return NarrowTable(header, rows)
 
 
-def nameless(device: Mapping[str, object]) -> str:
-    """Why other nodes cannot know a device by its name, and what to do about it; "" if they can."""
+def why_unidentified(device: Mapping[str, object]) -> str:
+    """Explain why other nodes cannot know a device by its name, with the remedy; "" if they can."""
     return ": ".join(filter(None, (text(device, "unidentified", PATH_LIMIT), text(device, "remedy"))))
 
 
-def _nodes(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
+def _node_table(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
     header = ("node", "live", "boot id", "policy", "LUNs")
     rows = []
     digests = {text(node, "policy_digest") for node in nodes}
@@ -314,7 +328,7 @@ def _nodes(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
 
 
 def plain_table(header: Sequence[str], rows: Iterable[Sequence[object]], styles: Mapping[str, str]) -> Table:
-    """Any other table; a cell whose whole text is a key of ``styles`` gets that style."""
+    """Make a plain table. A cell whose whole text is a key of ``styles`` gets that style."""
     table = _table(*header)
     for row in rows:
         table.add_row(*(cell(value, styles.get(str(value), "")) for value in row))
@@ -328,8 +342,8 @@ def _table(*header: str) -> Table:
     return table
 
 
-def _some(value: object, one: str, several: str = "") -> str:
-    """As ``counted``, for a number that the daemon may not have told."""
+def _counted(value: object, one: str, several: str = "") -> str:
+    """Format like ``counted``, for a number that the daemon may not have reported."""
     return counted(value, one, several) if isinstance(value, int) else f"{_plain(value)} {several or one + 's'}"
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the witness saw, a row for each system call: when, which, on what, with what outcome, by whom."""
+"""The witness's table, with a row for each system call: time, call, object, outcome and caller."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _COMMANDS: Final = {6: "create", 7: "reconfigure", 8: "create, exclusively"}
 
 
 def row(line: Mapping[str, object], width: int) -> list[Table | Text]:
-    """What to draw for one line of the witness, in ``width`` columns."""
+    """Render one line of the witness in ``width`` columns."""
     kind = text(line, "kind")
     if kind == "begin":
         return [_table(width, header=True)]
@@ -52,17 +52,17 @@ def row(line: Mapping[str, object], width: int) -> list[Table | Text]:
     failed = text(line, "errno")
     returned = line.get("return")
     table.add_row(
-        cell(f"{_when(number(line, 'boot_ns')):%H:%M:%S}"),
+        cell(f"{_local_time(number(line, 'boot_ns')):%H:%M:%S}"),
         cell(text(line, "syscall")),
         cell(failed, "red") if failed else cell("not seen" if returned is None else returned),
-        cell(what(line)),
+        cell(describe_call(line)),
         cell(f"{text(line, 'comm')}[{number(line, 'tid')}]"),
     )
     return [table]
 
 
-def what(line: Mapping[str, object]) -> str:
-    """``ext4 /dev/sda1 on /mnt, ro``; ``fd 3: source=/dev/sda1``."""
+def describe_call(line: Mapping[str, object]) -> str:
+    """Describe a call, as in ``ext4 /dev/sda1 on /mnt, ro`` or ``fd 3: source=/dev/sda1``."""
     source, target = text(line, "source", PATH_LIMIT), text(line, "target", PATH_LIMIT)
     if text(line, "syscall") == "fsconfig":
         key, value = text(line, "key"), text(line, "value", PATH_LIMIT)
@@ -83,7 +83,7 @@ def _table(width: int, *, header: bool) -> Table:
     return table
 
 
-def _when(boot_ns: int) -> datetime:
-    """A moment of the boot clock as local time."""
+def _local_time(boot_ns: int) -> datetime:
+    """Convert a time of the boot clock to local time."""
     ago_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME) - boot_ns
     return datetime.fromtimestamp(time.time() - ago_ns / 1e9).astimezone()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A record in plain words. Pure: what is said here can be tested word by word, and is drawn elsewhere."""
+"""Describe a record in plain words. The functions are pure and draw nothing, so tests see each word."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from datetime import tzinfo
 from typing import Final
 
 from enforcer.audit.read import old_records
-from enforcer.audit.read.view import DeviceView, HolderView, Record, parse_time
-from enforcer.audit.sentence import in_zone, local, since
-from enforcer.audit.signed import signed
+from enforcer.audit.read.view import AuditRecord, DeviceView, HolderView, parse_time
+from enforcer.audit.sentence import describe_since, localize_times, to_local_time
+from enforcer.audit.signed import with_user
 from enforcer.frontend import advice
 from enforcer.linux.switch import start_advice
 from enforcer.model.intent import Effect, Source
@@ -57,65 +57,65 @@ class Explanation:
     next_steps: tuple[str, ...]
 
 
-def what(record: Record) -> str:
-    """``mount ext4 /dev/sdb1``."""
+def describe_request(record: AuditRecord) -> str:
+    """Describe the request, as in ``mount ext4 /dev/sdb1``."""
     return " ".join(filter(None, (record.kind, record.fstype, record.device_name)))
 
 
-def why(record: Record, zone: tzinfo | None = None) -> str:
-    """The table's column: the holder where there is one, else the reason."""
+def describe_reason(record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Return the table's column "why": the holder if there is one, else the reason."""
     holder = record.holder
     if holder is None:
-        said = in_zone(old_records.reworded(record.reason), zone) or record.why or record.source
-        return signed(said, json_fields.text(record.raw, "user"))
+        message = localize_times(old_records.reworded(record.reason), zone) or record.why or record.source
+        return with_user(message, json_fields.text(record.raw, "user"))
     if holder.liveness == Liveness.LIVE or not holder.liveness:
-        return f"in use on {holder.node}{since(holder, record, zone)}"
+        return f"in use on {holder.node}{describe_since(holder, record, zone)}"
     return f"{held_by(holder, record, zone)}, {holder.liveness}"
 
 
-def held_by(holder: HolderView, record: Record, zone: tzinfo | None = None) -> str:
-    """``held by node-1 since 12:03``."""
-    return f"held by {holder.node}{since(holder, record, zone)}"
+def held_by(holder: HolderView, record: AuditRecord, zone: tzinfo | None = None) -> str:
+    """Describe the holder, as in ``held by node-1 since 12:03``."""
+    return f"held by {holder.node}{describe_since(holder, record, zone)}"
 
 
-def caller(record: Record) -> str:
-    """``mount[4711] ssh.service``."""
+def describe_caller(record: AuditRecord) -> str:
+    """Describe the caller, as in ``mount[4711] ssh.service``."""
     if not record.caller.pid:
         return ""
     return f"{record.caller.comm}[{record.caller.pid}] {record.caller.unit}".rstrip()
 
 
 def milliseconds(micros: int) -> str:
-    """Two digits that mean something: ``0.04``, ``1.2``, ``340``."""
+    """Format microseconds as milliseconds with few digits: ``0.04``, ``1.2``, ``340``."""
     ms = micros / 1000
     return f"{ms:.2f}" if ms < 1 else f"{ms:.1f}" if ms < 100 else f"{ms:.0f}"
 
 
 def waiting_caller(caller: Mapping[str, object]) -> str:
     """Describe an entry of ``waiting`` in the daemon's status. An older daemon names no step."""
-    who = f"{json_fields.text(caller, 'comm')}[{json_fields.number(caller, 'pid')}]"
+    program = f"{json_fields.text(caller, 'comm')}[{json_fields.number(caller, 'pid')}]"
     wants = f"{json_fields.text(caller, 'kind')} {json_fields.text(caller, 'device')}"
-    said = f"{json_fields.number(caller, 'waited_ms') / 1000:4.1f} s  {who}  {wants}"
+    message = f"{json_fields.number(caller, 'waited_ms') / 1000:4.1f} s  {program}  {wants}"
     step = json_fields.text(caller, "step")
-    return f"{said}, waits for {step}" if step else said
+    return f"{message}, waits for {step}" if step else message
 
 
-def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None) -> Explanation:
-    """Everything an administrator asks of one event, in the order in which it is asked."""
+def explain(record: AuditRecord, *, rule_place: str = "", zone: tzinfo | None = None) -> Explanation:
+    """Explain one event fully, in the order in which an administrator asks about it."""
     if not record.effect:
-        rows = [("kind", record.kind), ("when", _at(record, zone))]
+        rows = [("kind", record.kind), ("when", _time_and_node(record, zone))]
         return Explanation(record.reason or record.kind, tuple(rows), ())
     rows = [
-        ("who", _who(record)),
+        ("who", _caller_details(record)),
         ("pod", _pod(record)),
-        ("wanted", _wanted(record)),
-        ("when", _at(record, zone)),
-        ("decided", _decided(record)),
-        ("because", in_zone(old_records.reworded(record.reason), zone)),
+        ("wanted", _request_details(record)),
+        ("when", _time_and_node(record, zone)),
+        ("decided", _describe_decision(record)),
+        ("because", localize_times(old_records.reworded(record.reason), zone)),
         ("rule", _rule(record, rule_place)),
         ("device", _device(record.device)),
-        ("took", _took(record)),
-        ("waited", _waited(record)),
+        ("took", _describe_latency(record)),
+        ("waited", _describe_wait(record)),
     ]
     if record.holder:
         rows.insert(7, ("holder", _holder(record.holder, record, zone)))
@@ -126,18 +126,18 @@ def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None)
     return Explanation(_headline(record), kept, _next_steps(record))
 
 
-def _headline(record: Record) -> str:
+def _headline(record: AuditRecord) -> str:
     text = f"{record.id}: {record.kind} of {record.device_name or 'a device'} {EFFECTS[_effect(record)]}"
     if record.errno_number and record.effect == Effect.REFUSE:
         text += f" with {record.errno_name} ({os.strerror(record.errno_number)})"
     return text
 
 
-def _effect(record: Record) -> Effect:
+def _effect(record: AuditRecord) -> Effect:
     return Effect(record.effect) if record.effect in set(Effect) else Effect.WOULD_REFUSE
 
 
-def _who(record: Record) -> str:
+def _caller_details(record: AuditRecord) -> str:
     by = record.caller
     if not by.pid:
         return ""
@@ -151,12 +151,12 @@ def _who(record: Record) -> str:
     return text
 
 
-def _pod(record: Record) -> str:
+def _pod(record: AuditRecord) -> str:
     pod, claim = (json_fields.text(record.raw, key, 1024) for key in ("pod", "claim"))
     return f"{pod}, with the claim {claim}" if claim else pod
 
 
-def _wanted(record: Record) -> str:
+def _request_details(record: AuditRecord) -> str:
     form = _WANTED.get(record.kind, f"{record.kind} of {{object}}")
     return form.format_map(
         {
@@ -168,14 +168,14 @@ def _wanted(record: Record) -> str:
     ) + (f", by {record.caller.syscall}(2)" if record.caller.syscall else "")
 
 
-def _at(record: Record, zone: tzinfo | None) -> str:
-    at = local(record.when, zone)
+def _time_and_node(record: AuditRecord, zone: tzinfo | None) -> str:
+    at = to_local_time(record.when, zone)
     text = f"{at:%Y-%m-%d %H:%M:%S %Z}".rstrip() if at else record.time
     return f"{text} on {record.node}" if record.node else text
 
 
-def _decided(record: Record) -> str:
-    """Say who decided."""
+def _describe_decision(record: AuditRecord) -> str:
+    """Describe which part decided."""
     store = f"the lease store {record.store}" if record.store else "the lease store"
     outcome = EFFECTS[_effect(record)]
     if record.veto == "identity":
@@ -194,16 +194,20 @@ def _decided(record: Record) -> str:
         Source.FAIL_MODE: f"{outcome} by the kernel: {silence}, so on_daemon_dead decided",
         Source.CALLER_GONE: "the caller was killed or interrupted while it waited for the answer",
     }
-    said = by[Source(record.source)] if record.source in set(Source) else outcome
-    return f"{said}; let through, because its rule is in mode audit" if _effect(record) is Effect.WOULD_REFUSE else said
+    message = by[Source(record.source)] if record.source in set(Source) else outcome
+    return (
+        f"{message}; let through, because its rule is in mode audit"
+        if _effect(record) is Effect.WOULD_REFUSE
+        else message
+    )
 
 
-def _may_not_ask(record: Record) -> bool:
-    told = record.raw.get("may_not_ask")
-    return told if isinstance(told, bool) else old_records.may_not_ask(record.reason)
+def _may_not_ask(record: AuditRecord) -> bool:
+    value = record.raw.get("may_not_ask")
+    return value if isinstance(value, bool) else old_records.was_blocked_from_asking(record.reason)
 
 
-def _rule(record: Record, place: str) -> str:
+def _rule(record: AuditRecord, place: str) -> str:
     if record.rule:
         text = f"{record.rule}, {place}" if place else record.rule
     elif record.default:
@@ -213,9 +217,9 @@ def _rule(record: Record, place: str) -> str:
     return f"{text}, policy generation {record.generation}" if record.generation else text
 
 
-def _holder(holder: HolderView, record: Record, zone: tzinfo | None) -> str:
+def _holder(holder: HolderView, record: AuditRecord, zone: tzinfo | None) -> str:
     text = holder.node
-    began = local(parse_time(holder.since), zone)
+    began = to_local_time(parse_time(holder.since), zone)
     if began:
         text += f" since {began:%Y-%m-%d %H:%M:%S}"
     if holder.token:
@@ -244,7 +248,7 @@ def _device(device: DeviceView | None) -> str:
     return text
 
 
-def _took(record: Record) -> str:
+def _describe_latency(record: AuditRecord) -> str:
     total = record.latency_us.get("total", 0)
     if not total:
         return ""
@@ -252,14 +256,14 @@ def _took(record: Record) -> str:
     return f"{milliseconds(total)} ms" + (f" ({stages})" if stages else "")
 
 
-def _waited(record: Record) -> str:
+def _describe_wait(record: AuditRecord) -> str:
     waited = json_fields.mapping(record.raw, "waited")
     step = json_fields.text(waited, "step")
     us = json_fields.number(waited, "us")
     return f"{us / 1e6:.1f} s for {step}" if step and 0 <= us < 1 << 63 else ""
 
 
-def _next_steps(record: Record) -> tuple[str, ...]:
+def _next_steps(record: AuditRecord) -> tuple[str, ...]:
     if record.effect == Effect.PERMIT:
         return ()
     if record.effect == Effect.WOULD_REFUSE:
@@ -269,22 +273,22 @@ def _next_steps(record: Record) -> tuple[str, ...]:
             f"enforcer audit --effect would-refuse{f' --rule {record.rule}' if record.rule else ''}",
         )
     if record.remedy:
-        return tuple(advice.lines(record.remedy))
-    return _by_holder(record) if record.holder else _by_source(record)
+        return tuple(advice.split_with_warnings(record.remedy))
+    return _steps_for_holder(record) if record.holder else _steps_for_source(record)
 
 
-def _by_holder(record: Record) -> tuple[str, ...]:
+def _steps_for_holder(record: AuditRecord) -> tuple[str, ...]:
     holder = record.holder
     assert holder is not None
-    look = f"enforcer who {holder.resource or record.device_name}".rstrip()
+    who_command = f"enforcer who {holder.resource or record.device_name}".rstrip()
     if holder.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE):
         return advice.warning(holder.node), f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
     if holder.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT):
-        return ("try again: the lease may be taken over now", look)
-    return (f"end its use on {holder.node} and try again; who holds it now:", look)
+        return ("try again: the lease may be taken over now", who_command)
+    return (f"end its use on {holder.node} and try again; who holds it now:", who_command)
 
 
-def _by_source(record: Record) -> tuple[str, ...]:
+def _steps_for_source(record: AuditRecord) -> tuple[str, ...]:
     if record.source == Source.GUARD:
         name = record.device_name or (record.device.dev if record.device else "")
         return ("see what the kernel's table says of the device:", f"enforcer who {name}".rstrip())

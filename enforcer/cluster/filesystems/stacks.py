@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Is the stack that a cluster filesystem hangs on up here, and may this side of its cluster act?
+"""The interface for checking that the stack of a cluster filesystem is up, and may act.
 
-Each stack is asked from outside, by reads alone and within a limit, never through the filesystem: there a stopped lock
-space hangs whoever touches it. Whatever is not exactly as a healthy stack says it is trouble, and trouble denies.
+Each stack is queried from outside, by reads alone and within a time limit, never through the filesystem: there a
+stopped lock space hangs whoever touches it. Any answer that is not exactly that of a healthy stack is a problem, and a
+problem denies.
 """
 
 from __future__ import annotations
@@ -10,20 +11,23 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
-ASK_S = 3.0  # for an answer of a stack, where no caller waits
+TIMEOUT_S = 3.0  # for an answer of a stack, where no caller waits
 
 
 @dataclass(frozen=True, slots=True)
-class StackState:
-    """``trouble``: one clause why nothing may be mounted under the stack now; empty if something may."""
+class ClusterStackState:
+    """The health of a cluster stack.
 
-    trouble: str = ""
+    ``problem``: one clause why nothing may be mounted under the stack now; empty if something may.
+    """
+
+    problem: str = ""
     remedy: str = ""
-    passing: bool = False  # it may be over in a moment
+    is_transient: bool = False  # it may be over in a moment
 
 
-class Stack(Protocol):
+class ClusterStack(Protocol):
     """One kind of stack on this node."""
 
-    async def state(self, cluster: str) -> StackState:
-        """How it is for a filesystem of that cluster ("": of whichever there is). Raises nothing."""
+    async def state(self, cluster: str) -> ClusterStackState:
+        """Return the state for a filesystem of that cluster ("": of any). Raises nothing."""

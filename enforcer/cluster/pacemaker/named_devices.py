@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from enforcer.model.disks.resource import Device, DevNum
 
 if TYPE_CHECKING:
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
 _PART = "((?:[^-/]|--)+)"  # device-mapper's name doubles each hyphen of LVM's names
 _MAP = re.compile(f"/dev/(?:mapper/|disk/by-id/dm-name-){_PART}-{_PART}")
@@ -28,17 +28,20 @@ def volume_at(path: str) -> tuple[str, str]:
     return (found[1], found[2]) if (found := _LINK.fullmatch(path)) else ("", "")
 
 
-def needs_labels(resources: Iterable[Managed], found: Container[str]) -> bool:
-    """Tell whether a resource names a volume group, or may name a volume that is not among the paths found."""
+def needs_labels(resources: Iterable[ManagedResource], found: Container[str]) -> bool:
+    """Return True if a resource names a volume group, or may name a volume that was not found."""
     return any(x.volume_groups or any(volume_at(y)[0] for y in x.devices if y not in found) for x in resources)
 
 
 class NamedDevices:
-    """``found``: the device at each path that exists here. ``labels``: "vg:NAME" for each physical volume."""
+    """The devices of this node that Pacemaker's resources name.
+
+    ``found``: the device at each path that exists here. ``labels``: "vg:NAME" for each physical volume.
+    """
 
     def __init__(
         self,
-        resources: Sequence[Managed],
+        resources: Sequence[ManagedResource],
         devices: Iterable[Device],
         found: Mapping[str, Device],
         labels: Mapping[DevNum, str],
@@ -51,9 +54,9 @@ class NamedDevices:
             for alias in (each for each in member.aliases if each.startswith("vg:")):
                 self._members.setdefault(alias.removeprefix("vg:"), []).append(member)
 
-    def of(self, resource: Managed) -> list[Device]:
+    def of_resource(self, resource: ManagedResource) -> list[Device]:
         """List all devices that a resource names."""
-        by_path = (device for path in resource.devices for device in self.at(path))
+        by_path = (device for path in resource.devices for device in self.at_path(path))
         by_group = (device for name in resource.volume_groups for device in self.of_group(name))
         return [*{device.dev: device for device in (*by_path, *by_group)}.values()]
 
@@ -61,10 +64,10 @@ class NamedDevices:
         """List the physical volumes of a group, and its active logical ones."""
         return self._members.get(name, [])
 
-    def at(self, path: str) -> list[Device]:
+    def at_path(self, path: str) -> list[Device]:
         """List the device at a path, or those that it would be made of."""
         sources = [source for each in self.resources if each.creates(path) for source in each.consumed]
-        return self._here(path) or [device for source in sources for device in self._here(source)]
+        return self._local_devices(path) or [device for source in sources for device in self._local_devices(source)]
 
-    def _here(self, path: str) -> list[Device]:
+    def _local_devices(self, path: str) -> list[Device]:
         return [self.found[path]] if path in self.found else self.of_group(volume_at(path)[0])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the resources whose start would be refused for a reason that ``rehearsal.py`` cannot see. No I/O.
+"""Finds the resources whose start would be refused for a reason that the rehearsal cannot see. No I/O.
 
 The view is not asked for what the kernel opens by itself, and the CIB does not name the members of an array or pool.
 """
@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
-    """``devices`` are the paths that the resource names."""
+class StartObstacle:
+    """A reason for which a resource would not start.
+
+    ``devices`` are the paths that the resource names.
+    """
 
     resource: str
     devices: tuple[str, ...]
@@ -23,19 +26,19 @@ class Obstacle:
     of_the_store: bool = False  # another store ends it, whichever disks it is about
 
 
-def obstacles(resources: Sequence[Managed], *, lease_store: bool) -> Iterator[Obstacle]:
-    """``lease_store``: the store is one for several nodes."""
+def find_obstacles(resources: Sequence[ManagedResource], *, lease_store: bool) -> Iterator[StartObstacle]:
+    """Yield the obstacles of these resources. ``lease_store``: the store is one for several nodes."""
     for each in resources:
-        who = f"Pacemaker's resource {each.id} ({each.agent}) would not start"
+        prefix = f"Pacemaker's resource {each.id} ({each.agent}) would not start"
         if each.is_pool and each.cloned:
-            said = f"{who} on a second node: nodes cannot share the lease of an array or pool"
-            yield Obstacle(each.id, each.devices, said, 'give its disks a rule with mode = "off"')
+            message = f"{prefix} on a second node: nodes cannot share the lease of an array or pool"
+            yield StartObstacle(each.id, each.devices, message, 'give its disks a rule with mode = "off"')
         elif each.is_pool and not lease_store:
-            said = f"{who}: the CIB does not name all its disks, and the store sqlite refuses the others"
-            yield Obstacle(each.id, each.devices, said, "use etcd or sanlock as the store", of_the_store=True)
+            message = f"{prefix}: the CIB does not name all its disks, and the store sqlite refuses the others"
+            yield StartObstacle(each.id, each.devices, message, "use etcd or sanlock as the store", of_the_store=True)
         for path in each.devices if each.kernel_opens else ():
             is_leased = any(other.creates(path) and not other.moves_by_volume for other in resources)
             if path.startswith("/dev/") and not is_leased:
-                said = f"{who}: the kernel opens {path} by itself, and cannot wait for a lease"
+                message = f"{prefix}: the kernel opens {path} by itself, and cannot wait for a lease"
                 remedy = 'export a volume of a group that LVM-activate moves, or give the disk a rule with mode = "off"'
-                yield Obstacle(each.id, (path,), said, remedy)
+                yield StartObstacle(each.id, (path,), message, remedy)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which devices a resource agent uses, by its parameters.
+"""Finds the devices that a resource agent uses, by its parameters.
 
 Any parameter of any agent may name a device by its path. Some agents have ways of their own: filesystems are named as
 mount(8) takes them, LVM by the volume group. Read in resource-agents 4.12 and 4.16, in agents/ocf of Pacemaker 2.1, and
@@ -42,8 +42,8 @@ _QUOTED = re.compile(r"""(["'])(.*?)\1""", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Used:
-    """What the parameters of one resource name."""
+class AgentDevices:
+    """The devices and volumes that the parameters of one resource name."""
 
     devices: tuple[str, ...]  # paths
     volume_groups: tuple[str, ...] = ()
@@ -56,10 +56,13 @@ class Used:
     kernel_opens: bool = field(default=False, compare=False)  # and no program has asked for the lease before
 
 
-def used(agent: str, values: Mapping[str, Collection[str]]) -> Used:
-    """``agent``: its type, as "Filesystem"; ``values``: all that each parameter may have."""
+def devices_used(agent: str, values: Mapping[str, Collection[str]]) -> AgentDevices:
+    """Return the devices that an agent's parameters name.
+
+    ``agent``: its type, as "Filesystem". ``values``: all that each parameter may have.
+    """
     if agent in OBSERVERS:
-        return Used(())
+        return AgentDevices(())
     devices = {path for name, each in values.items() for value in each for path in _devices(agent, name, value)}
     kinds = set(values.get("fstype", ()))
     if not kinds & _WITHOUT_DISK:
@@ -70,19 +73,22 @@ def used(agent: str, values: Mapping[str, Collection[str]]) -> Used:
     shared = set(values.get("activation_mode", ())) == {"shared"}
     modes = set(values.get("vg_access_mode", ()))
     made = {path for value in values.get("crypt_dev", ()) for path in _devices(agent, "crypt_dev", value)}
-    return Used(
+    return AgentDevices(
         tuple(sorted(devices)),
         tuple(sorted(groups)),
         tuple(sorted(volumes)),
         shareable=clustered or (shared and modes <= _SHARED_MODES) or agent == "crypt",
         consumed=tuple(sorted(devices - made)) if agent in _CONSUMERS else (),
         locked=set() < modes <= _SHARED_MODES,
-        kernel_opens=agent == "nvmet-namespace" or (agent == "iSCSILogicalUnit" and _is_unasked_target(values)),
+        kernel_opens=agent == "nvmet-namespace" or (agent == "iSCSILogicalUnit" and _target_opens_in_kernel(values)),
     )
 
 
-def _is_unasked_target(values: Mapping[str, Collection[str]]) -> bool:
-    """Before LIO opens a disk, targetcli does, which takes the lease. The tools of these targets do not."""
+def _target_opens_in_kernel(values: Mapping[str, Collection[str]]) -> bool:
+    """Return True for an iSCSI target whose disk the kernel opens before any program has.
+
+    Before LIO opens a disk, targetcli does, which takes the lease. The tools of these targets do not.
+    """
     return not {"scst", "lio"}.isdisjoint(values.get("implementation", ()))
 
 
@@ -92,17 +98,20 @@ def link_name(text: str) -> str:
 
 
 def _devices(agent: str, name: str, value: str) -> Iterator[str]:
-    """Paths in one value."""
+    """Yield the device paths in one value."""
     value = value.strip()
     prefix = _BY_AGENT.get((agent, name))
     if prefix is not None and value and "/" not in value:
         yield prefix + link_name(value)
     whole = list(_source(value)) if name == "device" else []
-    yield from whole or _listed(value)
+    yield from whole or _devices_in_list(value)
 
 
 def _source(text: str) -> Iterator[str]:
-    """What mount(8) takes for a device: ``-L My Data``, ``--uuid=1234``, ``LABEL="My Data"``; nothing for a path."""
+    """Yield the links for a label or UUID as mount(8) takes it; nothing for a path.
+
+    Examples are ``-L My Data``, ``--uuid=1234`` and ``LABEL="My Data"``.
+    """
     option, tag = _OPTION.fullmatch(text), _TAG.fullmatch(text)
     if option is not None:
         yield from _links(_BY_OPTION[option[1] or option[3]], option[2] or option[4])
@@ -111,15 +120,18 @@ def _source(text: str) -> Iterator[str]:
 
 
 def _links(tag: str, value: str) -> Iterator[str]:
-    """udev's links for one tag: as it is written, and as the shell of the agent or a hand may have changed it."""
+    """Yield udev's links for one tag, as written and as the agent's shell or a person may have changed it."""
     plain = _QUOTED.sub(r"\2", value)
     for each in dict.fromkeys((plain, " ".join(plain.split()), *([plain.lower()] if tag.endswith("UUID") else []))):
         if each:
             yield _BY_TAG[tag] + link_name(each)
 
 
-def _listed(text: str) -> Iterator[str]:
-    """Devices among other words: ``/dev/sda /dev/sdb``, ``noatime,logdev=/dev/sdc``, ``--device=/dev/sdd:/dev/sde``."""
+def _devices_in_list(text: str) -> Iterator[str]:
+    """Yield the devices among other words.
+
+    Examples are ``/dev/sda /dev/sdb``, ``noatime,logdev=/dev/sdc`` and ``--device=/dev/sdd:/dev/sde``.
+    """
     before = ""
     for word in _WORD.findall(text):
         source = f"{before} {word}" if before in _BY_OPTION else word

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Whether a node that Pacemaker has fenced is off, or only cut off from its storage or its network.
+"""Decides whether a node that Pacemaker has fenced is off, or only cut off from storage or network.
 
 The history of fencings does not say which device was used, so this goes by the configuration: the node is off if every
 way in which Pacemaker may have fenced it switches it off. Without a topology any device that may fence the node is a
@@ -64,8 +64,8 @@ class FenceDevice:
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
-    """One level of the fencing topology: its devices, and for which node, None if that cannot be told."""
+class FencingLevel:
+    """One level of the fencing topology: its devices, and its node (None if that is unknown)."""
 
     devices: tuple[str, ...]
     node: str | None
@@ -76,27 +76,27 @@ class FenceDevices:
     """All fence devices, and how they are combined."""
 
     devices: tuple[FenceDevice, ...] = ()
-    levels: tuple[Level, ...] = ()
+    levels: tuple[FencingLevel, ...] = ()
 
-    def doubt(self, node: str) -> str:
-        """Why ``node`` may run on after Pacemaker has fenced it; empty if it is off then."""
+    def why_may_run(self, node: str) -> str:
+        """Explain why ``node`` may run on after Pacemaker has fenced it; "" if it is off then."""
         known = {device.id: device for device in self.devices}
-        ways = list(self._ways(node.lower()))
-        for way in ways:
-            if not any(name in known and known[name].off for name in way):
-                agents = sorted({known[name].agent if name in known else f"{name} (not configured)" for name in way})
+        methods = list(self._methods(node.lower()))
+        for method in methods:
+            if not any(name in known and known[name].off for name in method):
+                agents = sorted({known[name].agent if name in known else f"{name} (not configured)" for name in method})
                 return f"{' and '.join(agents)} may leave a node on"
-        return "" if ways else "no fence device is configured for it"
+        return "" if methods else "no fence device is configured for it"
 
-    def by_keys_alone(self) -> list[str]:
-        """Name the agents that remove reservation keys of their own, where no device beside them takes the power."""
+    def key_only_agents(self) -> list[str]:
+        """Name the agents that remove reservation keys, where no device beside them cuts the power."""
         known = {device.id: device for device in self.devices}
-        ways = [[known[name] for name in level.devices if name in known] for level in self.levels]
-        ways += [[each] for each in self.devices if not any(each.id in level.devices for level in self.levels)]
-        weak = (way for way in ways if not any(device.off for device in way))
-        return sorted({device.agent for way in weak for device in way} & _BY_KEYS)
+        methods = [[known[name] for name in level.devices if name in known] for level in self.levels]
+        methods += [[each] for each in self.devices if not any(each.id in level.devices for level in self.levels)]
+        weak = (method for method in methods if not any(device.off for device in method))
+        return sorted({device.agent for method in weak for device in method} & _BY_KEYS)
 
-    def _ways(self, node: str) -> Iterator[tuple[str, ...]]:
+    def _methods(self, node: str) -> Iterator[tuple[str, ...]]:
         levels = [level for level in self.levels if level.node in (None, node)]
         yield from (level.devices for level in levels)
         if not any(level.node == node for level in levels):
@@ -104,7 +104,9 @@ class FenceDevices:
 
 
 def read_fence_devices(text: bytes, more_agents: Iterable[str] = ()) -> FenceDevices:
-    """From the output of ``cibadmin --query --scope configuration``. ``more_agents`` switch nodes off, too.
+    """Parse the fence devices in the output of ``cibadmin --query --scope configuration``.
+
+    ``more_agents`` switch nodes off, too.
 
     Raises Unreadable.
     """
@@ -135,7 +137,7 @@ def _device(primitive: ElementTree.Element, agent: str, values: Parameters, agen
 
 
 def _nodes(values: Parameters) -> frozenset[str] | None:
-    """The nodes that a device names. It may name more than that, such as plugs."""
+    """Return the nodes that a device names. It may name more than that, such as plugs."""
     named = values.get("pcmk_host_list", set()) | values.get("pcmk_host_map", set())
     if not named or values.get("pcmk_host_check", {"static-list"}) != {"static-list"}:
         return None
@@ -145,16 +147,16 @@ def _nodes(values: Parameters) -> frozenset[str] | None:
 def _parameters(
     owners: Iterable[ElementTree.Element], sets: str, by_id: Mapping[str, ElementTree.Element]
 ) -> dict[str, set[str]]:
-    """Every value that a parameter may have, whichever rule chooses between the sets."""
+    """Return every value that each parameter may have, whichever rule chooses between the sets."""
     values: dict[str, set[str]] = {}
     for each in (each for owner in owners for each in owner.findall(sets)):
         for pair in by_id.get(each.get("id-ref") or "", each).iter("nvpair"):
-            meant = by_id.get(pair.get("id-ref") or "", pair)
-            name = pair.get("name") or meant.get("name") or ""
-            values.setdefault(name, set()).add(meant.get("value") or "")
+            target = by_id.get(pair.get("id-ref") or "", pair)
+            name = pair.get("name") or target.get("name") or ""
+            values.setdefault(name, set()).add(target.get("value") or "")
     return values
 
 
-def _level(level: ElementTree.Element) -> Level:
+def _level(level: ElementTree.Element) -> FencingLevel:
     devices = tuple(name for name in (level.get("devices") or "").split(",") if name)
-    return Level(devices, (level.get("target") or "").lower() or None)
+    return FencingLevel(devices, (level.get("target") or "").lower() or None)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What Pacemaker's state means for one use: a pure function.
+"""Pure rules that turn Pacemaker's state into an opinion on one use.
 
 The traps that it knows (each was seen, and each is a test):
 
@@ -23,109 +23,111 @@ from dataclasses import replace
 
 from enforcer.cluster.pacemaker import local_work
 from enforcer.cluster.pacemaker import pacemaker_resources as resources
-from enforcer.cluster.pacemaker.pacemaker_resources import Picture
-from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, Member, ignores_quorum
-from enforcer.cluster.view import Opinion, Stance, Use
+from enforcer.cluster.pacemaker.pacemaker_resources import ClusterContext
+from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode, ignores_quorum
+from enforcer.cluster.view import Opinion, OpinionKind, UseQuery
 
 
-def decide(picture: Picture, use: Use) -> Opinion:
-    """The opinion about one use, by this picture."""
-    found = resources.meeting(picture, use)
+def decide(context: ClusterContext, use: UseQuery) -> Opinion:
+    """Return the opinion on one use in this context."""
+    found = resources.matching_resources(context, use)
     if use.leased:
-        return local_work.under_lease(picture, use, found)
-    return replace(_of_new_use(picture, use, found), by_volume=local_work.moves_by_volume(picture, found))
+        return local_work.judge_under_lease(context, use, found)
+    return replace(_judge_new_use(context, use, found), by_volume=local_work.moves_by_volume(context, found))
 
 
-def _of_new_use(picture: Picture, use: Use, found: list[resources.Met]) -> Opinion:
-    me = picture.me
+def _judge_new_use(context: ClusterContext, use: UseQuery, found: list[resources.ResourceMatch]) -> Opinion:
+    me = context.me
     if me is None:
-        return _objects("Pacemaker does not know this node")
-    trouble = membership(picture, me) or unproven(picture)
-    stop = resources.stopping(picture, me, use, found)
+        return _objection("Pacemaker does not know this node")
+    problem = membership_objection(context, me) or lost_node_objection(context)
+    stop = resources.judge_stop(context, me, use, found)
     if stop is not None:
         # A stop that fails only makes it worse. The next start waits for this stop, or for the fencing of this node.
-        is_awaited = picture.state.stonith or (picture.votes.quorate and unproven(picture) is None)
-        is_blind = me.unclean or any(m.unclean and not m.expected_up for m in picture.state.members)  # as after a boot
-        vouches = trouble is None or (is_awaited and not is_blind and not picture.lease_store)
-        return stop if vouches else replace(stop, stance=Stance.NO_OBJECTION)
-    if trouble is not None:
-        is_settled = (_is_quorate(picture) or _relies_on_fencing(picture)) and me.online and not me.pending
-        return replace(trouble, may_pass=bool(trouble.holder) or not is_settled)
+        is_awaited = context.state.stonith or (context.votes.quorate and lost_node_objection(context) is None)
+        is_blind = me.unclean or any(m.unclean and not m.expected_up for m in context.state.members)  # as after a boot
+        vouches = problem is None or (is_awaited and not is_blind and not context.lease_store)
+        return stop if vouches else replace(stop, kind=OpinionKind.NO_OBJECTION)
+    if problem is not None:
+        is_settled = (_is_quorate(context) or _relies_on_fencing(context)) and me.online and not me.pending
+        return replace(problem, may_pass=bool(problem.holder) or not is_settled)
     if found:
-        opinion = resources.judge(picture, me, use, found)
-        if opinion.stance is not Stance.VOUCHES:
-            opinion = local_work.permit(picture, me, use, found) or opinion
+        opinion = resources.judge(context, me, use, found)
+        if opinion.kind is not OpinionKind.VOUCHES:
+            opinion = local_work.vouch_for_local_work(context, me, use, found) or opinion
         return opinion
-    return Opinion(Stance.NO_OBJECTION, "Pacemaker does not manage it")
+    return Opinion(OpinionKind.NO_OBJECTION, "Pacemaker does not manage it")
 
 
-def membership(picture: Picture, me: Member) -> Opinion | None:
-    """Why this node may not act at all."""
-    if not _is_quorate(picture) and not _relies_on_fencing(picture):
-        votes = picture.votes
-        return _objects(f"no quorum: {votes.total} of {votes.expected} votes", "corosync-quorumtool -s")
+def membership_objection(context: ClusterContext, me: PacemakerNode) -> Opinion | None:
+    """Return the objection if this node may not act at all."""
+    if not _is_quorate(context) and not _relies_on_fencing(context):
+        votes = context.votes
+        return _objection(f"no quorum: {votes.total} of {votes.expected} votes", "corosync-quorumtool -s")
     if me.unclean:
-        return _objects("this node is unclean: the cluster is about to fence it", "crm_mon -1")
+        return _objection("this node is unclean: the cluster is about to fence it", "crm_mon -1")
     if not me.online or me.pending:
-        return _objects("this node has not joined the cluster yet", "crm_mon -1")
-    if picture.state.leaving or me.leaving:
-        return _objects("Pacemaker is shutting down on this node", "systemctl start pacemaker")
-    return None if _is_quorate(picture) else unproven(picture)
+        return _objection("this node has not joined the cluster yet", "crm_mon -1")
+    if context.state.leaving or me.leaving:
+        return _objection("Pacemaker is shutting down on this node", "systemctl start pacemaker")
+    return None if _is_quorate(context) else lost_node_objection(context)
 
 
-def present_peers(picture: Picture) -> frozenset[str]:
-    """Name the other nodes if the cluster has a quorum, and every node is online and in good order. Otherwise none."""
-    me, members, votes = picture.me, picture.state.members, picture.votes
-    is_whole = _is_quorate(picture) and votes.total >= votes.expected and all(m.online for m in members)
-    if me is None or not is_whole or membership(picture, me) or unproven(picture):
+def present_peers(context: ClusterContext) -> frozenset[str]:
+    """Name the other nodes if the cluster has a quorum, and all are online and healthy; else none."""
+    me, members, votes = context.me, context.state.members, context.votes
+    is_whole = _is_quorate(context) and votes.total >= votes.expected and all(m.online for m in members)
+    if me is None or not is_whole or membership_objection(context, me) or lost_node_objection(context):
         return frozenset()
     return frozenset(m.name for m in members if m is not me)
 
 
-def is_quorum_waived(picture: Picture) -> bool:
-    """Tell whether this side may act without a quorum, because every other node was fenced or has left in order."""
-    return _relies_on_fencing(picture) and unproven(picture) is None
+def is_quorum_waived(context: ClusterContext) -> bool:
+    """Return True if this side may act without a quorum, as all others were fenced or left in order."""
+    return _relies_on_fencing(context) and lost_node_objection(context) is None
 
 
-def _is_quorate(picture: Picture) -> bool:
-    return picture.votes.quorate and picture.state.with_quorum
+def _is_quorate(context: ClusterContext) -> bool:
+    return context.votes.quorate and context.state.with_quorum
 
 
-def _relies_on_fencing(picture: Picture) -> bool:
-    """Tell whether Pacemaker knows that it has no quorum, ignores that, and fences every node that it cannot see."""
-    state = picture.state
+def _relies_on_fencing(context: ClusterContext) -> bool:
+    """Return True if Pacemaker knows that it has no quorum, ignores that, and fences unseen nodes."""
+    state = context.state
     voters = sum(m.online and m.id.isdigit() for m in state.members)  # a remote node has its name for an id
-    is_current = not state.with_quorum and voters <= picture.votes.total
-    return is_current and ignores_quorum(state) and state.stonith and picture.configuration.startup_fencing
+    is_current = not state.with_quorum and voters <= context.votes.total
+    return is_current and ignores_quorum(state) and state.stonith and context.configuration.startup_fencing
 
 
-def unproven(picture: Picture) -> Opinion | None:
-    """Somebody may still write of whom the cluster has lost sight."""
-    state, votes = picture.state, picture.votes
+def lost_node_objection(context: ClusterContext) -> Opinion | None:
+    """Return the objection if a node that the cluster has lost may still write."""
+    state, votes = context.state, context.votes
     lost = {m.name for m in state.members if m.unclean or (not m.online and m.expected_up)}
     if state.stonith:  # otherwise nobody ends what was begun before, and Pacemaker calls it pending for ever
         lost |= {f.node for f in state.fencings if not f.done and not f.abandoned}
     if lost:
         names = sorted(lost)
         remedy = f"when it is off for certain: stonith_admin --confirm {names[0]}" if state.stonith else "crm_mon -1"
-        return Opinion(Stance.OBJECTS, f"fencing not confirmed for {', '.join(names)}", remedy, names[0])
+        return Opinion(OpinionKind.OBJECTS, f"fencing not confirmed for {', '.join(names)}", remedy, names[0])
     away = sorted(m.name for m in state.members if not m.online and not _stopped_inside(m, state))
-    blind = not state.stonith or not picture.configuration.startup_fencing
+    blind = not state.stonith or not context.configuration.startup_fencing
     if blind and votes.two_node and (away or votes.total < votes.expected):
-        who = ", ".join(away) or "the other node"
-        return _objects(f"{who} is away, and of two nodes without stonith both sides are quorate", "enable stonith")
-    if blind and away and not picture.lease_store:
-        return _objects(
+        absent = ", ".join(away) or "the other node"
+        return _objection(
+            f"{absent} is away, and of two nodes without stonith both sides are quorate", "enable stonith"
+        )
+    if blind and away and not context.lease_store:
+        return _objection(
             f"{', '.join(away)} is away, and without stonith nothing proves that it is off", "enable stonith"
         )
     return None
 
 
-def _stopped_inside(member: Member, state: ClusterState) -> bool:
+def _stopped_inside(member: PacemakerNode, state: ClusterState) -> bool:
     """True for a virtual machine or a container that the cluster itself has stopped, or not started yet."""
     found = [r for r in state.running if r.id == member.inside] if member.inside else []
     return bool(found) and all(r.role == "Stopped" and not r.failed and not r.blocked for r in found)
 
 
-def _objects(reason: str, remedy: str = "") -> Opinion:
-    return Opinion(Stance.OBJECTS, reason, remedy)
+def _objection(reason: str, remedy: str = "") -> Opinion:
+    return Opinion(OpinionKind.OBJECTS, reason, remedy)

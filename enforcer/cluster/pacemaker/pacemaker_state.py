@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What Pacemaker says of itself, as facts: ``crm_mon --output-as=xml`` for its state.
+"""Parses Pacemaker's state from the output of ``crm_mon --output-as=xml``.
 
 Reading is strict, because a missing word must not become a "no": an attribute that is not there, a truth value that is
 neither true nor false, a role that nobody knows, each makes the whole answer unreadable, which denies. What is more
@@ -21,24 +21,24 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable
+from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
+from enforcer.cluster.pacemaker.pacemaker_xml import boolean_attribute as _truth
 from enforcer.cluster.pacemaker.pacemaker_xml import child as _child
 from enforcer.cluster.pacemaker.pacemaker_xml import parse as _parse
-from enforcer.cluster.pacemaker.pacemaker_xml import truth as _truth
-from enforcer.cluster.pacemaker.pacemaker_xml import word as _word
-from enforcer.cluster.view import Fencing
+from enforcer.cluster.pacemaker.pacemaker_xml import required_attribute as _word
+from enforcer.cluster.view import FencingEvent
 
 ACTIVE_ROLES = frozenset({"Started", "Promoted", "Unpromoted", "Master", "Slave"})
-BEGINNING = frozenset({"Starting", "Promoting"})  # the cluster's own agent is at work
-ENDING = frozenset({"Stopping", "Demoting"})
-ROLES = ACTIVE_ROLES | BEGINNING | ENDING | {"Migrating", "Stopped"}
-TELLS_OF_PACEMAKERD = (2, 25)  # api-version since which crm_mon says whether pacemakerd works
-A_PERSON = "a human"  # the delegate of what "stonith_admin --confirm" wrote into the history
+STARTING_ROLES = frozenset({"Starting", "Promoting"})  # the cluster's own agent is at work
+STOPPING_ROLES = frozenset({"Stopping", "Demoting"})
+ROLES = ACTIVE_ROLES | STARTING_ROLES | STOPPING_ROLES | {"Migrating", "Stopped"}
+REPORTS_PACEMAKERD_SINCE = (2, 25)  # api-version since which crm_mon says whether pacemakerd works
+HUMAN_DELEGATE = "a human"  # the delegate of what "stonith_admin --confirm" wrote into the history
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)(?:\.\d+)? ?(Z|[+-]\d\d:?\d\d)?")
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class PacemakerNode:
     """One node as the cluster sees it."""
 
     name: str
@@ -54,7 +54,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class ResourceInstance:
     """One instance of one resource."""
 
     id: str
@@ -73,50 +73,53 @@ class ClusterState:
     with_quorum: bool
     stonith: bool
     maintenance: bool
-    members: tuple[Member, ...]
-    running: tuple[Running, ...]
-    fencings: tuple[Fencing, ...] = ()
+    members: tuple[PacemakerNode, ...]
+    running: tuple[ResourceInstance, ...]
+    fencings: tuple[FencingEvent, ...] = ()
     leaving: bool = False  # Pacemaker is shutting down on the node that was asked
     _ignores_quorum: bool = False  # no-quorum-policy, after Pacemaker has applied the CIB's sets and rules
 
-    def member(self, node_id: int) -> Member | None:
+    def member(self, node_id: int) -> PacemakerNode | None:
         """Find the node that has this id in corosync."""
         return next((each for each in self.members if each.id == str(node_id)), None)
 
 
 def ignores_quorum(state: ClusterState) -> bool:
-    """Tell whether ``no-quorum-policy`` is ``ignore``."""
+    """Return True if ``no-quorum-policy`` is ``ignore``."""
     return state._ignores_quorum
 
 
 def read_state(text: bytes) -> ClusterState:
-    """The output of ``crm_mon -1 -r --fence-history=2 --output-as=xml``. Raises Unreadable."""
+    """Parse the output of ``crm_mon -1 -r --fence-history=2 --output-as=xml``.
+
+    Raises UnreadableOutput.
+    """
     root = _parse(text, "crm_mon")
     if root.tag != "pacemaker-result":
-        raise Unreadable("crm_mon gave something other than its result")
+        raise UnreadableOutput("crm_mon gave something other than its result")
     status = _child(root, "status")
     if status.get("code") != "0":
         errors = " ".join((e.text or "").strip() for e in status.iter("error")) or status.get("message") or "?"
-        raise Unreadable(f"crm_mon: {errors[:200]}")
+        raise UnreadableOutput(f"crm_mon: {errors[:200]}")
     pacemakerd = _state_of_pacemakerd(root)
     if pacemakerd not in ("running", "shutting_down"):
-        raise Unreadable(f"pacemakerd is in state {pacemakerd or '?'}")
+        raise UnreadableOutput(f"pacemakerd is in state {pacemakerd or '?'}")
     history = root.find("fence_history")
     if history is not None and history.get("status", "0") != "0":
-        raise Unreadable("crm_mon could not read which fencings there were")
+        raise UnreadableOutput("crm_mon could not read which fencings there were")
     summary = _child(root, "summary")
     controller, options = _child(summary, "current_dc"), _child(summary, "cluster_options")
     if not _truth(controller, "present"):
-        raise Unreadable("no designated controller is elected")
+        raise UnreadableOutput("no designated controller is elected")
     members = tuple(_member(node) for node in _child(root, "nodes").findall("node"))
     if not members:
-        raise Unreadable("crm_mon names no node")
+        raise UnreadableOutput("crm_mon names no node")
     return ClusterState(
         _truth(controller, "with_quorum"),
         _fencing_enabled(options),
         _truth(options, "maintenance-mode"),
         members,
-        tuple(_running(_child(root, "resources"), cloned=False)),
+        tuple(_instances(_child(root, "resources"), cloned=False)),
         tuple(_fencings(root, {member.name for member in members if member.online})),
         leaving=pacemakerd == "shutting_down",
         _ignores_quorum=options.get("no-quorum-policy") == "ignore",
@@ -124,26 +127,26 @@ def read_state(text: bytes) -> ClusterState:
 
 
 def _state_of_pacemakerd(root: ElementTree.Element) -> str:
-    """Empty if it is not told; ``running`` for a version that never tells it."""
+    """Return the state of pacemakerd: "" if missing, ``running`` for a version that never reports it."""
     states = {each.get("state") for each in root.findall("pacemakerd")}
     states |= {each.get("pacemakerd-state") for each in root.findall("summary/stack[@pacemakerd-state]")}
     if not states:
         version = re.fullmatch(r"(\d{1,9})\.(\d{1,9})", root.get("api-version") or "")
-        old = version is not None and (int(version[1]), int(version[2])) < TELLS_OF_PACEMAKERD
+        old = version is not None and (int(version[1]), int(version[2])) < REPORTS_PACEMAKERD_SINCE
         return "running" if old else ""
     return " and ".join(sorted(state or "" for state in states))
 
 
 def _fencing_enabled(options: ElementTree.Element) -> bool:
     keys = ("fencing-enabled", "stonith-enabled")
-    told = [_truth(options, key) for key in keys if options.get(key) is not None]
-    if not told:
-        raise Unreadable(f"<{options.tag}> does not say whether fencing is enabled")
-    return all(told)
+    values = [_truth(options, key) for key in keys if options.get(key) is not None]
+    if not values:
+        raise UnreadableOutput(f"<{options.tag}> does not say whether fencing is enabled")
+    return all(values)
 
 
-def _member(node: ElementTree.Element) -> Member:
-    return Member(
+def _member(node: ElementTree.Element) -> PacemakerNode:
+    return PacemakerNode(
         _word(node, "name"),
         _word(node, "id"),
         online=_truth(node, "online"),
@@ -157,37 +160,40 @@ def _member(node: ElementTree.Element) -> Member:
     )
 
 
-def _running(parent: ElementTree.Element, *, cloned: bool) -> Iterator[Running]:
-    """Every primitive, however deep: in groups, clones, bundles and their replicas."""
+def _instances(parent: ElementTree.Element, *, cloned: bool) -> Iterator[ResourceInstance]:
+    """Yield every primitive, however deep: in groups, clones, bundles and their replicas."""
     for child in parent:
         if child.tag != "resource":
-            yield from _running(child, cloned=cloned or child.tag in ("clone", "bundle"))
+            yield from _instances(child, cloned=cloned or child.tag in ("clone", "bundle"))
             continue
         role = _word(child, "role")
         if role not in ROLES:
-            raise Unreadable(f"{_word(child, 'id')} is in the role {role}, of which nothing is known")
+            raise UnreadableOutput(f"{_word(child, 'id')} is in the role {role}, of which nothing is known")
         nodes = tuple(_word(node, "name") for node in child.findall("node"))
         managed, failed, blocked = (_truth(child, flag) for flag in ("managed", "failed", "blocked"))
         name = re.sub(r":[0-9]+$", "", _word(child, "id"))  # an instance of a clone whose instances differ
-        yield Running(name, role, managed, failed, blocked, nodes, cloned)
+        yield ResourceInstance(name, role, managed, failed, blocked, nodes, cloned)
 
 
-def _fencings(root: ElementTree.Element, online: Collection[str]) -> Iterator[Fencing]:
-    """Those that are confirmed, and whatever is not known to be over. To unfence a node ("on") silences nobody."""
+def _fencings(root: ElementTree.Element, online: Collection[str]) -> Iterator[FencingEvent]:
+    """Yield the fencings that are confirmed, or not known to be over.
+
+    To unfence a node ("on") silences nobody.
+    """
     for event in root.iter("fence_event"):
         target, action, status = _word(event, "target"), _word(event, "action"), _word(event, "status")
         if action == "on" or status == "failed":
             continue
-        at_s = instant(event.get("completed") or "")
+        at_s = parse_time(event.get("completed") or "")
         key = "/".join((target, action, event.get("origin") or "", event.get("client") or "", f"{at_s}"))
         done = status == "success" and action in ("off", "reboot")
-        asker = event.get("origin")
-        abandoned = not done and bool(asker) and asker not in online
-        yield Fencing(target, key, done, at_s, event.get("delegate") == A_PERSON, abandoned=abandoned)
+        origin = event.get("origin")
+        abandoned = not done and bool(origin) and origin not in online
+        yield FencingEvent(target, key, done, at_s, event.get("delegate") == HUMAN_DELEGATE, abandoned=abandoned)
 
 
-def instant(text: str) -> float | None:
-    """A time as Pacemaker prints it, in whole seconds since 1970; None if it cannot be read."""
+def parse_time(text: str) -> float | None:
+    """Parse a time as Pacemaker prints it, to whole seconds since 1970; None if that fails."""
     try:
         if found := _TIME.fullmatch(text.strip()):
             return datetime.fromisoformat(f"{found[1]}T{found[2]}{found[3] or 'Z'}").timestamp()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The policy in force, shared by everybody who decides by it."""
+"""The policy in force, shared by all parts that decide by it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from enforcer.policy.rules import Policy
 
 @dataclass(slots=True)
 class CurrentPolicy:
-    """A reload replaces ``now``. So read it anew for each decision, and once for all that must fit together."""
+    """Reference to the policy in force.
+
+    A reload replaces ``now``. So read it again for each decision, and only once for decisions that must be consistent.
+    """
 
     now: Policy

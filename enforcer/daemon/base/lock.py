@@ -30,9 +30,9 @@ _CLONE_FILES = 0x400  # include/uapi/linux/sched.h
 def held(run_dir: Path) -> Iterator[None]:
     """Hold the lock. Raises EnforcerError if another daemon does, and OSError."""
     run_dir.mkdir(parents=True, exist_ok=True)
-    with contextlib.ExitStack() as end, open(str(run_dir / LOCK), "a+b", buffering=0, opener=_private) as file:
+    with contextlib.ExitStack() as end, open(str(run_dir / LOCK), "a+b", buffering=0, opener=_open_private) as file:
         before = _lock(file.fileno())
-        still_there = [pid for pid in dict.fromkeys((*killed(run_dir), *before)) if lingering.threads(pid)]
+        still_there = [pid for pid in dict.fromkeys((*killed(run_dir), *before)) if lingering.killed_threads(pid)]
         if still_there:  # its connection is open too, and the keeper would take its silence for ours
             atomic_file.write(run_dir / KILLED, " ".join(map(str, still_there)))
             upcall_mount.abort(run_dir)
@@ -56,7 +56,7 @@ def killed(run_dir: Path) -> list[int]:
         return []
 
 
-def _private(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 

@@ -15,16 +15,19 @@ from concurrent.futures import Executor
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from enforcer.daemon.base.workers import END_S
+from enforcer.daemon.base.workers import SHUTDOWN_WAIT_S
 from enforcer.linux.processes import priority
 
 T = TypeVar("T")
-_LOOK_S = 0.01
+_POLL_S = 0.01
 _Job = tuple[asyncio.Future[Any], Callable[..., object], tuple[object, ...]]
 
 
-class Loop(asyncio.SelectorEventLoop):
-    """Only the loop counts threads and jobs, so that takes no lock."""
+class DaemonLoop(asyncio.SelectorEventLoop):
+    """Event loop with its own worker threads.
+
+    Only the loop counts threads and jobs, so that takes no lock.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,28 +47,28 @@ class Loop(asyncio.SelectorEventLoop):
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109, an override
         """Wait for the work that has begun, but not for good."""
-        end_s = self.time() + END_S
+        end_s = self.time() + SHUTDOWN_WAIT_S
         while self._unfinished and self.time() < end_s:  # noqa: ASYNC110, once at the end
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         for _ in range(self._threads):
             self._jobs.put(None)
 
     def _work(self) -> None:
-        priority.resume()  # the loop may have made this thread just after it started a child
+        priority.restore_priority()  # the loop may have made this thread just after it started a child
         while job := self._jobs.get():
-            self._do(*job)
+            self._run_job(*job)
             del job  # or it would keep its answer until the next job comes
 
-    def _do(self, answer: asyncio.Future[Any], func: Callable[..., object], args: tuple[object, ...]) -> None:
+    def _run_job(self, answer: asyncio.Future[Any], func: Callable[..., object], args: tuple[object, ...]) -> None:
         settle: Callable[[Any], None] = answer.set_result
         try:
             outcome = None if answer.cancelled() else func(*args)
         except BaseException as error:
             settle, outcome = answer.set_exception, error
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            self.call_soon_threadsafe(self._done, answer, settle, outcome)
+            self.call_soon_threadsafe(self._finish_job, answer, settle, outcome)
 
-    def _done(self, answer: asyncio.Future[Any], settle: Callable[[Any], None], outcome: object) -> None:
+    def _finish_job(self, answer: asyncio.Future[Any], settle: Callable[[Any], None], outcome: object) -> None:
         self._unfinished -= 1
         if not answer.cancelled():
             settle(outcome)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""sd_notify(3): the protocol is guaranteed to stay, so the few lines are here and no library is needed."""
+"""Notify the service manager, as sd_notify(3) does.
+
+The protocol is guaranteed to stay, so no library is needed.
+"""
 
 from __future__ import annotations
 

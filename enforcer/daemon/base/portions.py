@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Long work on the daemon's loop, done in portions: whoever waits at the gate is answered in between."""
+"""Splits long work on the daemon's loop into batches, so that waiting callers are served between."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PORTION = 50  # items: what is done with each takes a fraction of a millisecond
+BATCH_SIZE = 50  # items: what is done with each takes a fraction of a millisecond
 
 
-async def in_portions(items: Iterable[T]) -> AsyncIterator[T]:
-    """All items, one after the other. Others have their turn after each portion, and may change what was true."""
+async def in_batches(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield all items in order. Other tasks run after each batch, and may change what was true."""
     for number, item in enumerate(tuple(items), 1):
         yield item
-        if number % PORTION == 0:
+        if number % BATCH_SIZE == 0:
             await asyncio.sleep(0)

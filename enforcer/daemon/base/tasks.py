@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the daemon does all the time, and when it ends."""
+"""The daemon's background tasks, and its stop."""
 
 from __future__ import annotations
 
@@ -12,43 +12,46 @@ from enforcer.util.errors import EnforcerError
 log = logging.getLogger(__name__)
 
 
-class Tasks:
-    """If one of them fails, the daemon ends, so that the service manager starts another that can serve."""
+class DaemonTasks:
+    """The background tasks of the daemon.
+
+    If one of them fails, the daemon ends, so that the service manager starts another that can serve.
+    """
 
     def __init__(self) -> None:
-        self._over = asyncio.Event()
-        self._why = ""
+        self._stopped = asyncio.Event()
+        self._failure = ""
         self._running: list[asyncio.Task[None]] = []
 
-    def start(self, *works: Coroutine[object, object, None]) -> None:
-        """Run all of them until the daemon ends."""
-        for work in works:
-            task = asyncio.get_running_loop().create_task(work)
-            task.add_done_callback(self._ended)
+    def start(self, *coroutines: Coroutine[object, object, None]) -> None:
+        """Run these coroutines until the daemon stops."""
+        for coroutine in coroutines:
+            task = asyncio.get_running_loop().create_task(coroutine)
+            task.add_done_callback(self._on_task_done)
             self._running.append(task)
 
-    def end(self) -> None:
-        """The daemon is to end soon."""
-        self._over.set()
+    def request_stop(self) -> None:
+        """Request the daemon's stop."""
+        self._stopped.set()
 
-    def fail(self, why: str) -> None:
-        """The daemon cannot go on."""
-        self._why = self._why or why
-        self._over.set()
+    def fail(self, reason: str) -> None:
+        """Stop the daemon with an error, because it cannot go on."""
+        self._failure = self._failure or reason
+        self._stopped.set()
 
-    async def over(self) -> None:
-        """Wait for the end. Raises EnforcerError if it is a failure."""
-        await self._over.wait()
-        if self._why:
-            raise EnforcerError(self._why, hint="systemctl restart enforcerd")
+    async def wait_for_stop(self) -> None:
+        """Wait until the daemon must stop. Raises EnforcerError if that is due to a failure."""
+        await self._stopped.wait()
+        if self._failure:
+            raise EnforcerError(self._failure, hint="systemctl restart enforcerd")
 
     async def close(self) -> None:
-        """Stop all of them."""
+        """Cancel all tasks, and wait for them."""
         for task in self._running:
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             log.critical("a part of the daemon failed", exc_info=task.exception())
             self.fail(f"a part of the daemon failed: {task.exception()}")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Common moments for the loops that look at something again and again.
+"""Shared wake-up times for the periodic loops.
 
-Waking the daemon costs more than most of these looks. So each loop waits for the next multiple of its period on the
+Waking the daemon costs more than most of their checks. So each loop waits for the next multiple of its period on the
 event loop's clock, and one wake-up serves all of them. No pause is longer than its period.
 """
 
@@ -11,7 +11,7 @@ import asyncio
 
 
 def next_tick(every_s: float) -> float:
-    """The next multiple of the period, by the clock of the running loop."""
+    """Return the next multiple of the period, by the clock of the running loop."""
     return (asyncio.get_running_loop().time() // every_s + 1) * every_s
 
 

@@ -14,15 +14,15 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
 _T = TypeVar("_T")
-WORKERS = 1 << 16  # one is made only if none is idle, and ``DiskAccess`` limits how many wait for one disk
-END_S = 2.0  # for what is only slow, such as a file that is being written
+MAX_WORKERS = 1 << 16  # one is made only if none is idle, and ``DiskAccess`` limits how many wait for one disk
+SHUTDOWN_WAIT_S = 2.0  # for what is only slow, such as a file that is being written
 
 
-class Workers(ThreadPoolExecutor):
-    """Their number grows as needed, so those that hang keep no other work waiting."""
+class WorkerPool(ThreadPoolExecutor):
+    """Thread pool that grows as needed, so that hanging threads keep no other work waiting."""
 
     def __init__(self) -> None:
-        super().__init__(WORKERS, thread_name_prefix="work")
+        super().__init__(MAX_WORKERS, thread_name_prefix="work")
         self._unfinished: set[Future[Any]] = set()
 
     def submit(self, fn: Callable[..., _T], /, *args: Any, **kwargs: Any) -> Future[_T]:
@@ -33,7 +33,7 @@ class Workers(ThreadPoolExecutor):
         return work
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Begin no work any more, and wait for what has begun, but not for good."""
+        """Accept no more work, and wait a limited time for the running work."""
         super().shutdown(wait=False, cancel_futures=cancel_futures)
         if wait:
-            futures.wait(self._unfinished.copy(), END_S)
+            futures.wait(self._unfinished.copy(), SHUTDOWN_WAIT_S)

@@ -8,19 +8,22 @@ from collections.abc import Awaitable, Callable
 from enforcer.daemon.devices.devices import Devices
 
 
-class EndedClaims:
-    """The next round withdraws the claim. From then on, a boot after a crash must not start the disk's stack."""
+class EndedClaimWatch:
+    """Refreshes the hold when a private disk becomes shared.
 
-    def __init__(self, devices: Devices, look: Callable[[], Awaitable[None]]) -> None:
-        self._devices, self._look = devices, look
-        self._private, self._named = self._now()
+    The next round withdraws the claim. From then on, a boot after a crash must not start the disk's stack.
+    """
 
-    async def round_has_ended(self, _leases: object) -> None:
+    def __init__(self, devices: Devices, refresh: Callable[[], Awaitable[None]]) -> None:
+        self._devices, self._refresh = devices, refresh
+        self._private, self._named = self._snapshot()
+
+    async def on_round_end(self, _leases: object) -> None:
         private, named = self._private, self._named
-        self._private, self._named = self._now()
+        self._private, self._named = self._snapshot()
         if private - self._private or self._named - named:
-            await self._look()
+            await self._refresh()
 
-    def _now(self) -> tuple[frozenset[str], frozenset[str]]:
+    def _snapshot(self) -> tuple[frozenset[str], frozenset[str]]:
         claims = self._devices.other_nodes.claims
         return claims.private if claims else frozenset(), frozenset(self._devices.content_names)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells which LUNs came after the store's last answer. Nobody knows yet whether other nodes see them."""
+"""Track the LUNs that appeared after the store's last answer.
+
+It is not yet known whether other nodes see them.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,14 @@ class NewLuns:
         self._in_round: tuple[int, frozenset[str]] = (-1, frozenset())
         self.settled = frozenset[str]()
 
-    async def round_begins(self, _now: object) -> None:
+    async def on_round_start(self, _now: object) -> None:
         if self._in_round[0] != self._devices.catalogue.changes:
             self._in_round = self._devices.catalogue.changes, self._present()
 
-    async def round_has_ended(self, _leases: object) -> None:
+    async def on_round_end(self, _leases: object) -> None:
         self.settled = self._in_round[1]
 
-    def now(self) -> frozenset[str]:
+    def current(self) -> frozenset[str]:
         return self._present() - self.settled
 
     def _present(self) -> frozenset[str]:

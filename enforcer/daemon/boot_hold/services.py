@@ -11,32 +11,38 @@ from typing import Any, NamedTuple, Protocol
 
 from enforcer.boot.fstab import essential
 from enforcer.boot.fstab.cycles import early_followers
-from enforcer.boot.fstab.note import Note
-from enforcer.boot.fstab.tables import EARLY_TARGET, Line
+from enforcer.boot.fstab.note import BootNote
+from enforcer.boot.fstab.tables import EARLY_TARGET, BootLine
 from enforcer.umount.users.mount_users import starters
-from enforcer.umount.users.owners import Kind, Owner
+from enforcer.umount.users.owners import Owner, OwnerKind
 
 _PACEMAKER = "pacemaker.service"
 
 
-class Manager(Protocol):
+class UnitPropertyReader(Protocol):
     """The part of ``linux.systemd.Systemd`` that is needed here."""
 
     def get(self, unit: str, key: str, interface: str = "Unit") -> Any: ...
 
 
-class Services(NamedTuple):
-    """These fields of a note, as far as services decide them."""
+class ServiceUsage(NamedTuple):
+    """The fields of a boot note that depend on the running services."""
 
     needed: Mapping[str, str]
     users: Mapping[str, Sequence[str]]
     used_early: Mapping[str, str]
 
 
-def find(
-    root: Path, lines: Sequence[Line], owners: Mapping[str, Iterable[Owner]], manager: Manager, before: Note
-) -> Services:
-    """``owners``: the present users of each mounted line. ``before``: the last note. Raises OSError.
+def find_service_usage(
+    root: Path,
+    lines: Sequence[BootLine],
+    owners: Mapping[str, Iterable[Owner]],
+    manager: UnitPropertyReader,
+    before: BootNote,
+) -> ServiceUsage:
+    """Find the services that use each line.
+
+    ``owners``: the present users of each mounted line. ``before``: the last note. Raises OSError.
 
     A service may use a filesystem only now and then, and a shutdown stops it before the daemon. So it stays a user as
     long as it is installed. But a line stays needed only until its service is seen to run without it.
@@ -45,7 +51,10 @@ def find(
 
     @functools.cache
     def followers(unit: str) -> Sequence[str]:
-        """No boot has a mount without a file, or the order that Pacemaker gives its own services while they run."""
+        """Return the units that are ordered after this one in a boot.
+
+        No boot has a mount without a file, or the order that Pacemaker gives its own services while they run.
+        """
         is_in_boot = not unit.endswith(".mount") or manager.get(unit, "FragmentPath")
         later = (manager.get(unit, "Before") or ()) if is_in_boot else ()
         if _PACEMAKER in later and any(
@@ -80,7 +89,7 @@ def find(
         seen = {*before.users.get(line.target, ()), *(unit for owner in now for unit in starters(owner))}
         if waiting := sorted(filter(may_wait, seen)):
             users[line.target] = waiting
-        using = [owner.name for owner in now if owner.kind is Kind.UNIT and owner.name.endswith(".service")]
+        using = [owner.name for owner in now if owner.kind is OwnerKind.UNIT and owner.name.endswith(".service")]
         old = before.needed.get(line.target) or before.used_early.get(line.target, "")
         if old.endswith(".service") and is_installed(old):
             is_judged = line.target in owners and manager.get(old, "ActiveState") == "active"
@@ -92,4 +101,4 @@ def find(
             used_early[line.target] = unit
     for line in (line for line in lines if line.disk):  # one by one, because a line that stays early moves no others
         needed |= {each.target: unit for each, unit in early_followers([line], lines, followers).items()}
-    return Services(needed, users, {target: unit for target, unit in used_early.items() if target not in needed})
+    return ServiceUsage(needed, users, {target: unit for target, unit in used_early.items() if target not in needed})

@@ -20,57 +20,64 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.disks.disk_content import is_content_name
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
-from enforcer.model.lease import Denied, Granted, Lease, Standing
-from enforcer.model.request_clock import own_limits
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.model.lease import Denied, Granted, Lease, LeaseStatus
+from enforcer.model.request_clock import own_timeouts
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.marks import medium, recovery
 from enforcer.storage.marks.marks import Mark
-from enforcer.stores.claims import touched
+from enforcer.stores.claims import touched_clean_releases
 from enforcer.stores.interface import KeepsCleanReleases, LeaseStore
 from enforcer.util.errors import EnforcerError, LeaseLost
 
 log = logging.getLogger(__name__)
-STATE = Patience(4.0)  # then the lease goes without a record, because another node may wait for it
+STATE_WAIT = WaitPolicy(4.0)  # then the lease goes without a record, because another node may wait for it
 _CONFIRM_S = 2.0
 
 
 class CleanReleases:
-    """One node's. Methods run on the daemon's loop, but for :meth:`marks`."""
+    """The clean-release records of one node.
+
+    Methods run on the daemon's loop, except :meth:`marks`.
+    """
 
     def __init__(self, store: LeaseStore, devices: Devices, disks: DiskAccess) -> None:
         self._store, self._devices, self._disks = store, devices, disks
         self._joint = JointReleases(store) if isinstance(store, KeepsCleanReleases) else None
-        self._before: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
+        self._previous: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
         self._mounted: set[ResourceId] = set()
         self._read_only: set[ResourceId] = set()  # whose record a reader keeps
         self._unanswered: dict[ResourceId, int] = {}  # the token of each release that was sent
         self._changed: dict[CleanRelease, str] = {}  # records that their disks contradict, with a warning or ""
 
-    def granted(self, outcome: Granted) -> None:
+    def on_grant(self, outcome: Granted) -> None:
         """Keep the records that came with a grant."""
         for lease in (lease for lease in outcome.leases if lease.resource in self._unanswered):
             self._forget(lease.resource)  # that release may have arrived, and another node may have come and gone
         for lease in (lease for lease in outcome.leases if outcome.fresh and lease.resource in self._read_only):
-            self._before.pop(lease.resource, None)  # a reader that lost its lease has kept the record of an older state
-        self._before.update((record.resource, record) for record in outcome.clean_before)
+            # A reader that lost its lease has kept the record of an older state.
+            self._previous.pop(lease.resource, None)
+        self._previous.update((record.resource, record) for record in outcome.clean_before)
         self._read_only.update(lease.resource for lease in outcome.leases if lease.mode is Mode.PR)
 
-    def used(self, leases: Collection[Lease], kind: str) -> None:
-        """Note that a use begins under these leases. A reader changes nothing, so it gives the record back."""
+    def on_use(self, leases: Collection[Lease], kind: str) -> None:
+        """Record that a use starts under these leases.
+
+        A reader changes nothing, so its release returns the old record.
+        """
         leases = [lease for lease in leases if lease.mode is not Mode.PR]
-        for record in touched(self._before.values(), leases):
-            del self._before[record.resource]
+        for record in touched_clean_releases(self._previous.values(), leases):
+            del self._previous[record.resource]
         if kind == UseKind.MOUNT:
             self._mounted.update(lease.resource for lease in leases)
 
     def marks(self, device: Device, head: bytes) -> tuple[Mark, ...]:
         """Compare the first bytes of a device with its record."""
-        records = [self._before.get(resource) for resource in device.resources]
+        records = [self._previous.get(resource) for resource in device.resources]
         if not records or records[0] is None or None in records or not self._is_lowest(device):
             return ()
-        now, before = recovery.state(head), recovery.recorded(records[0])
-        found = recovery.marks(now, records[0], device.path)
+        now, before = recovery.parse_state(head), recovery.recorded_state(records[0])
+        found = recovery.find_marks(now, records[0], device.path)
         if now and before and now.uuid == before.uuid and now != before:
             since = f"{records[0].node} unmounted it at {records[0].at} ({before.mounts} mounts then, {now.mounts} now)"
             # Two copies of a template have one content name until a write has told them apart.
@@ -84,11 +91,11 @@ class CleanReleases:
 
         A request may be held up until its node is taken over. It then reads what the next holder has written.
         """
-        changed = [lease for lease in leases if self._before.get(lease.resource) in self._changed]
+        changed = [lease for lease in leases if self._previous.get(lease.resource) in self._changed]
         for lease in changed:
-            warning = self._changed.pop(self._before[lease.resource], "") if lease.resource in self._before else ""
+            warning = self._changed.pop(self._previous[lease.resource], "") if lease.resource in self._previous else ""
             try:
-                with own_limits():  # the request goes on without an answer
+                with own_timeouts():  # the request goes on without an answer
                     async with asyncio.timeout(_CONFIRM_S):
                         stored = [held.lease for held in await self._store.leases(lease.resource.lun)]
             except (EnforcerError, TimeoutError):
@@ -96,7 +103,7 @@ class CleanReleases:
                 continue
             if (lease.resource, lease.token) not in ((each.resource, each.token) for each in stored):
                 self._forget(lease.resource)
-                return Denied(Standing.UNKNOWN, "its lease has gone meanwhile", remedy="try again")
+                return Denied(LeaseStatus.UNKNOWN, "its lease has gone meanwhile", remedy="try again")
             if warning:
                 log.warning("%s", warning)
         return None
@@ -104,16 +111,16 @@ class CleanReleases:
     async def release(
         self, lease: Lease, *, unused: bool, wait_for: Callable[[Awaitable[None]], Awaitable[None]] = lambda call: call
     ) -> None:
-        """Give the lease back, with a record if there is one. Raises as ``LeaseStore.release`` does.
+        """Release the lease, with a record if there is one. Raises as ``LeaseStore.release`` does.
 
         ``unused``: the kernel has let nothing pass under it. ``wait_for`` is given the call of the store.
         """
         resource = lease.resource
         if self._unanswered.get(resource, lease.token) != lease.token:
             self._forget(resource)  # a late grant was picked up, and another node may have come and gone before it
-        record = self._before.get(resource)
+        record = self._previous.get(resource)
         if self._joint and not (unused or lease.mode is Mode.PR):
-            record = await self._now(lease)
+            record = await self._build_record(lease)
         self._unanswered[resource] = lease.token
         try:
             if self._joint:
@@ -130,7 +137,7 @@ class CleanReleases:
         self._forget(resource)
 
     def _forget(self, resource: ResourceId) -> None:
-        if record := self._before.pop(resource, None):
+        if record := self._previous.pop(resource, None):
             self._changed.pop(record, None)
         self._mounted.discard(resource)
         self._read_only.discard(resource)
@@ -138,21 +145,26 @@ class CleanReleases:
 
     async def clear(self, resources: Collection[ResourceId]) -> bool:
         """Delete the records of these resources. False if there was none. Raises StoreUnavailable."""
-        here = [record for resource in resources if (record := self._before.pop(resource, None))]
-        return (isinstance(self._store, KeepsCleanReleases) and await self._store.clear_clean(resources)) or bool(here)
+        here = [record for resource in resources if (record := self._previous.pop(resource, None))]
+        return (
+            isinstance(self._store, KeepsCleanReleases) and await self._store.clear_clean_releases(resources)
+        ) or bool(here)
 
-    async def _now(self, lease: Lease) -> CleanRelease | None:
-        """The state on the disk. None in any doubt, because a wrong record refuses a legitimate takeover."""
+    async def _build_record(self, lease: Lease) -> CleanRelease | None:
+        """Build a record from the state on the disk.
+
+        It returns None if anything is uncertain, because a wrong record refuses a legitimate takeover.
+        """
         mounted = lease.resource in self._mounted or lease.facts.get("kind") == UseKind.MOUNT
         if not mounted or lease.mode is not Mode.EX or lease.handover is not None:
             return None
-        known = filter(None, map(self._devices.known.get, self._devices.entries.counted_for(lease.resource)))
+        known = filter(None, map(self._devices.known.get, self._devices.entries.devices_keeping(lease.resource)))
         paths = [each.device for each in known if lease.resource in each.device.resources]
         paths = [device for device in paths if not is_internal(device)]
         paths = sorted(filter(self._is_lowest, paths), key=lambda device: len(device.below), reverse=True)
         try:
-            read = partial(self._read, [device.dev for device in paths])
-            state = await self._disks.ask(STATE, paths[0].dev, read) if paths else None
+            read = partial(self._read_state, [device.dev for device in paths])
+            state = await self._disks.ask(STATE_WAIT, paths[0].dev, read) if paths else None
         except TimeoutError:
             return None
         if state is None or state.needs_recovery:
@@ -160,11 +172,11 @@ class CleanReleases:
         at = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         return CleanRelease(lease.resource, lease.holder.node, at, str(state), lease.extents)
 
-    def _read(self, paths: Iterable[DevNum]) -> recovery.State | None:
+    def _read_state(self, paths: Iterable[DevNum]) -> recovery.Ext4MountState | None:
         for dev in paths:
             try:
-                with medium.opened(self._disks, dev) as disk:
-                    return recovery.state(disk.read(0, recovery.HEAD_BYTES))
+                with medium.open_medium(self._disks, dev) as disk:
+                    return recovery.parse_state(disk.read(0, recovery.HEAD_BYTES))
             except (OSError, EnforcerError):
                 continue
         return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What was read from the disks after one grant. It serves all checks of all uses of that grant."""
+"""Cache of the disk reads after one grant. It serves all checks of all uses of that grant."""
 
 from __future__ import annotations
 
@@ -13,17 +13,20 @@ _T = TypeVar("_T")
 
 
 class GrantReads:
-    """``starts``: the first bytes of each disk, as the look for its marks has read them."""
+    """Results of the disk reads after one grant.
+
+    ``starts`` has the first bytes of each disk, as the check for marks has read them.
+    """
 
     def __init__(self, starts: Mapping[DevNum, bytes]) -> None:
         self.starts = starts
-        self._answers: dict[Hashable, Any] = {}
-        self._turn = asyncio.Lock()
+        self._results: dict[Hashable, Any] = {}
+        self._lock = asyncio.Lock()
 
-    async def once(self, about: Hashable, read: Callable[[], Awaitable[_T]]) -> _T:
-        """Return the answer of the first caller's read. One that has failed serves nobody else."""
-        async with self._turn:
-            if about not in self._answers:
-                self._answers[about] = await read()
-        answer: _T = self._answers[about]
+    async def read_once(self, key: Hashable, read: Callable[[], Awaitable[_T]]) -> _T:
+        """Return the result of the first caller's read. A failed read is not cached."""
+        async with self._lock:
+            if key not in self._results:
+                self._results[key] = await read()
+        answer: _T = self._results[key]
         return answer

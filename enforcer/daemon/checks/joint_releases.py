@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Gives back the leases of one LUN in one call of the store, as far as they are ready when that call begins."""
+"""Release the leases of one LUN in one call of the store, if they are ready when it starts."""
 
 from __future__ import annotations
 
@@ -13,40 +13,46 @@ from enforcer.util.errors import EnforcerError
 
 
 @dataclass
-class _Line:
+class _LunQueue:
     """The releases of one LUN: those that wait, and those that another one has sent."""
 
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: list[Release] = field(default_factory=list)
     errors: dict[Release, EnforcerError | None] = field(default_factory=dict)
 
 
 class JointReleases:
-    """A release that is cancelled is never sent afterwards, because its lease may be in use again by then."""
+    """Batches the releases of each LUN.
+
+    A release that is cancelled is never sent afterwards, because its lease may be in use again by then.
+    """
 
     def __init__(self, store: KeepsCleanReleases) -> None:
         self._store = store
-        self._lines = WeakValueDictionary[str, _Line]()
+        self._queues = WeakValueDictionary[str, _LunQueue]()
 
-    async def release(self, one: Release) -> None:
-        """Raises as ``LeaseStore.release`` does. LeaseLost may be about another lease of the same call."""
-        line = self._lines.setdefault(one.resource.lun, _Line())
-        line.waiting.append(one)
+    async def release(self, request: Release) -> None:
+        """Release one lease, together with others of its LUN.
+
+        It raises as ``LeaseStore.release`` does. LeaseLost may be about another lease of the same call.
+        """
+        queue = self._queues.setdefault(request.resource.lun, _LunQueue())
+        queue.waiting.append(request)
         try:
-            async with line.turn:
-                if one not in line.errors:
-                    await self._send(line)
-                if error := line.errors[one]:
+            async with queue.lock:
+                if request not in queue.errors:
+                    await self._send(queue)
+                if error := queue.errors[request]:
                     raise error
         finally:
-            line.waiting.remove(one)
-            line.errors.pop(one, None)
+            queue.waiting.remove(request)
+            queue.errors.pop(request, None)
 
-    async def _send(self, line: _Line) -> None:
-        due = [each for each in line.waiting if each not in line.errors]
+    async def _send(self, queue: _LunQueue) -> None:
+        due = [each for each in queue.waiting if each not in queue.errors]
         error = None
         try:
             await self._store.release_all(due)
         except EnforcerError as raised:
             error = raised
-        line.errors.update((each, error) for each in due if each in line.waiting)
+        queue.errors.update((each, error) for each in due if each in queue.waiting)

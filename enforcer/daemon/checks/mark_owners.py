@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Asks the lease store about the owners of marks. A question without an answer excuses nobody."""
+"""Query the lease store about the owners of marks. A failed query exempts no mark."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
-from enforcer.daemon.checks.mark_peers import Peer, peers_in
+from enforcer.daemon.checks.mark_peers import MarkPeer, peers_in
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import TAKEN_OVER, HeldLease
 from enforcer.model.request_clock import during
-from enforcer.model.reservations.roster import Role
+from enforcer.model.reservations.roster import RosterRole
 from enforcer.model.steps import STORE
-from enforcer.storage.marks.marks import Silence
+from enforcer.storage.marks.marks import SilenceFact
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.retired_names import nodes_with_retired
-from enforcer.stores.rosters import HasRosters, Rosters
+from enforcer.stores.rosters import HasRosters, RosterStore
 from enforcer.util.errors import EnforcerError
 
 EVICTED = "it was evicted"
 
 #: Names, each with a fact about its node.
-Told = list[tuple[str, Silence]]
+NamedSilences = list[tuple[str, SilenceFact]]
 
 
-def latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:
+def latest_by_name(known: Iterable[tuple[str, SilenceFact]]) -> dict[str, SilenceFact]:
     """Keep the newest fact for each name."""
-    found: dict[str, Silence] = {}
+    found: dict[str, SilenceFact] = {}
     for name, fact in known:
         found[name] = max(fact, found.get(name, fact))
     return found
 
 
 class OwnerFacts:
-    """Raises nothing for the store's sake."""
+    """Reads facts about the owners of marks from the store. It raises no error of the store."""
 
     def __init__(self, store: LeaseStore, node: str) -> None:
         self._store = store
         self._node = node
 
-    async def peers(self) -> list[Peer]:
+    async def peers(self) -> list[MarkPeer]:
         """List the other nodes."""
         try:
             return peers_in(await during(STORE, nodes_with_retired(self._store)), self._node)
@@ -56,14 +56,14 @@ class OwnerFacts:
         except EnforcerError:
             return None
 
-    async def silent(
+    async def silences(
         self,
         wanted: Collection[ResourceId],
         disks: Collection[ResourceId],
-        peers: Sequence[Peer],
-        let_go: Told,
-        evicting: Told,
-    ) -> dict[str, Silence]:
+        peers: Sequence[MarkPeer],
+        released: NamedSilences,
+        evicting: NamedSilences,
+    ) -> dict[str, SilenceFact]:
         """Add fencings and evictions to the known facts, and give each fact to the other names of its node.
 
         A fencing passes to these names if it is of the node's last boot. A release passes if the node has left
@@ -71,43 +71,48 @@ class OwnerFacts:
         """
         fenced = await self._fenced()
         evicted = [*evicting, *await self._evicted(wanted)]
-        told = [*let_go, *evicted, *((node, fact) for (node, _), fact in fenced.items())]
+        all_facts = [*released, *evicted, *((node, fact) for (node, _), fact in fenced.items())]
         for peer in peers:
             facts = [fact for name, fact in evicted if name == peer.node]
             if not peer.live and (fact := fenced.get((peer.node, peer.boot_id))):
                 facts.append(fact)
-            releases = [fact for name, fact in let_go if name == peer.node]
-            if releases and not peer.live and not peer.may_write_unasked(wanted) and await self._has_left(peer, disks):
+            releases = [fact for name, fact in released if name == peer.node]
+            if (
+                releases
+                and not peer.live
+                and not peer.may_write_unguarded(wanted)
+                and await self._has_left(peer, disks)
+            ):
                 facts += releases
-            told += [(name, fact) for name in peer.names for fact in facts]
-        return latest(told)
+            all_facts += [(name, fact) for name in peer.names for fact in facts]
+        return latest_by_name(all_facts)
 
-    async def _has_left(self, peer: Peer, disks: Collection[ResourceId]) -> bool:
+    async def _has_left(self, peer: MarkPeer, disks: Collection[ResourceId]) -> bool:
         """True if all its leases on these disks may be taken over. It may have leased a volume after a release."""
         leases = await self.leases({disk.lun for disk in disks})
-        return leases is not None and all(each.liveness in TAKEN_OVER for each in peer.held(leases, disks))
+        return leases is not None and all(each.liveness in TAKEN_OVER for each in peer.leases_on(leases, disks))
 
-    async def _fenced(self) -> Mapping[tuple[str, str], Silence]:
+    async def _fenced(self) -> Mapping[tuple[str, str], SilenceFact]:
         found = {}
         with contextlib.suppress(EnforcerError):
             for boot, text in (await during(STORE, self._store.fences())).items():
                 with contextlib.suppress(ValueError):  # a time that is none
                     at = datetime.fromisoformat(text)
-                    found[boot] = Silence(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), "it was fenced")
+                    found[boot] = SilenceFact(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), "it was fenced")
         return found
 
-    async def _evicted(self, wanted: Collection[ResourceId]) -> Told:
+    async def _evicted(self, wanted: Collection[ResourceId]) -> NamedSilences:
         """List the nodes that the storage refuses now."""
         if self._rosters is None:
             return []
         try:
-            rosters = await during(STORE, self._rosters.all())
+            rosters = await during(STORE, self._rosters.read_all())
         except EnforcerError:
             return []
         members = [member for lun in {r.lun for r in wanted} for member in rosters.get(lun, ())]
-        names = {name for each in members if each.role is Role.EVICTED for name in (each.node, each.host) if name}
-        return [(name, Silence(time.time(), EVICTED)) for name in names]
+        names = {name for each in members if each.role is RosterRole.EVICTED for name in (each.node, each.host) if name}
+        return [(name, SilenceFact(time.time(), EVICTED)) for name in names]
 
     @functools.cached_property
-    def _rosters(self) -> Rosters | None:
+    def _rosters(self) -> RosterStore | None:
         return self._store.rosters() if isinstance(self._store, HasRosters) else None

@@ -6,22 +6,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from enforcer.daemon.checks.clean_releases import CleanReleases
-from enforcer.daemon.checks.marks import Vetoes
+from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.model.disks.resource import ResourceId
 from enforcer.util.errors import EnforcerError, UsageError
 
 
 class VetoVerb:
-    """``notice(kind, sentence, facts)`` writes to the audit log."""
+    """Handler of the verb ``veto-clear``.
+
+    ``notice(kind, sentence, facts)`` writes to the audit log.
+    """
 
     def __init__(
         self,
         cleans: CleanReleases,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        vetoes: Vetoes,
+        vetoes: MarkChecker,
     ) -> None:
-        self._cleans, self._notice = cleans, notice
-        self._vetoes = vetoes
+        self._clean_releases, self._notice = cleans, notice
+        self._mark_checker = vetoes
 
     async def clear(self, request: Mapping[str, object]) -> dict[str, object]:
         """Delete the records of the resources that the request names, and excuse their marks.
@@ -33,25 +36,25 @@ class VetoVerb:
             raise UsageError("a device with a lease is needed", hint="enforcer veto clear DEVICE")
         resources = [*map(ResourceId.parse, names)]
         try:
-            marks, wait_s = await self._vetoes.clear(resources)
+            marks, wait_s = await self._mark_checker.clear(resources)
         except EnforcerError:
             if not await self._delete_records(names, resources):  # a record needs no disk
                 raise
             return {"resources": names, "cleared": True}
-        says = list(dict.fromkeys(mark.says for mark in marks))
+        descriptions = list(dict.fromkeys(mark.description for mark in marks))
         if wait_s:  # the owner may be alive, so the records stay
-            return {"resources": names, "cleared": False, "marks": says, "wait_s": wait_s}
+            return {"resources": names, "cleared": False, "marks": descriptions, "wait_s": wait_s}
         if marks:
-            sentence = f"{', '.join(names)} may be used in spite of {'; '.join(says)}"
-            self._notice("veto-clear", sentence, {"resources": names})
+            message = f"{', '.join(names)} may be used in spite of {'; '.join(descriptions)}"
+            self._notice("veto-clear", message, {"resources": names})
         deleted = await self._delete_records(names, resources)
         answer: dict[str, object] = {"resources": names, "cleared": deleted or bool(marks)}
-        return answer | {"marks": says} if marks else answer
+        return answer | {"marks": descriptions} if marks else answer
 
     async def _delete_records(self, names: list[str], resources: list[ResourceId]) -> bool:
-        """False if there was none."""
-        deleted = await self._cleans.clear(resources)
+        """Delete the records of clean umounts. Returns False if there was none."""
+        deleted = await self._clean_releases.clear(resources)
         if deleted:
-            sentence = f"the record of the last clean umount of {', '.join(names)} is cleared"
-            self._notice("veto-clear", sentence, {"resources": names})
+            message = f"the record of the last clean umount of {', '.join(names)} is cleared"
+            self._notice("veto-clear", message, {"resources": names})
         return deleted

@@ -14,261 +14,300 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.checks.mark_peers import silent_and_asking
+from enforcer.daemon.checks.mark_peers import silent_enforcing_peers
 from enforcer.daemon.claims import peers
 from enforcer.daemon.claims.own_luns import OwnLuns
-from enforcer.daemon.claims.signs import Signs
-from enforcer.daemon.claims.stored import ClaimFile, Sets, Stored
+from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.claims.stored import ClaimFile, Sets, StoredClaims
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.disks.disk_claims import Claim, Claims
-from enforcer.model.disks.disk_facts import ANY_LUN, Published
+from enforcer.model.disks.disk_claims import ClaimKind, DiskClaims
+from enforcer.model.disks.disk_facts import ANY_LUN, PublishedFacts
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
 from enforcer.policy.rules import MultiAttached
-from enforcer.stores.interface import Telling
+from enforcer.stores.interface import StoreReader
 from enforcer.util.clock import boot_ns
 
 _BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
-_MEMBERS_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes
+_MEMBERS_INTERVAL_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes
 
 
-class Claimant:
-    """A round calls :meth:`choose`, publishes what :meth:`added_to` returns, looks again, and calls :meth:`settle`."""
+class DiskClaimer:
+    """Claims the disks that only this node has.
+
+    A round calls :meth:`choose`, publishes what :meth:`add_claims` returns, reads the store again, and calls
+    :meth:`settle`.
+    """
 
     def __init__(
         self,
         here: str,
         devices: Devices,
         policy: CurrentPolicy,
-        signs: Signs,
+        signs: MobilityScanner,
         file: ClaimFile,
         members: Callable[[], Awaitable[Sequence[NodeRecord]]],
         *,
         has_pods: bool,
     ) -> None:
-        """``members()`` lists all nodes, also those of which a round does not tell.
+        """Start without claims.
 
-        ``has_pods``: any disk that the boot does not use may be a pod's, and must be free after a fencing.
+        ``members()`` lists all nodes, also those that a round does not show. With ``has_pods``, any disk that the boot
+        does not use may be a pod's, and must be free after a fencing.
         """
         self._members, self._members_due_ns = members, 0
         self._here, self._devices, self._policy = here, devices, policy
         self._signs, self._file, self._has_pods = signs, file, has_pods
         self._luns = OwnLuns(devices)
-        self._now = Stored()
+        self._claims = StoredClaims()
         self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
         self._awaited = frozenset[str]()  # claimed before the start, and not seen since
         self._wanted = frozenset[str]()
         self._lasting = frozenset[str]()  # of those, the ones that are to outlast a fencing
-        self._movers = frozenset[str]()  # no other node lists them, and they are not claimed all the same
+        self._movable = frozenset[str]()  # no other node lists them, and they are not claimed all the same
         self._ending = frozenset[str]()  # published, and no longer private
         self._ended_before = frozenset[str]()  # of those, the ones that an earlier round has guarded
-        self._told = Published(frozenset())
+        self._published = PublishedFacts(frozenset())
         self._cleared = frozenset[str]()  # listed here ever since a look that showed no claim of another node
         self._settled_for: object = None
         self._listed_for: object = None
 
-    async def recall(self, *, after_0_6: bool) -> None:
-        """Take up the claims from before. Without a file, a node of 0.6.0 has those of all its unguarded disks."""
-        stored = await self._file.read()
-        self._is_upgrade, stored = stored is None and after_0_6, stored or Stored()
-        await self._luns.look()
-        seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)
-        self._now = stored.without(seen)
-        self._wanted, self._lasting = self._now.private, self._now.lasting
-        had = (await self._devices.publication.now()).luns - self._pending() if self._is_upgrade else ()
-        await self._take({*self._luns.of_system, *filter(can_be_claimed, had)}.difference(seen))
+    async def restore(self, *, after_0_6: bool) -> None:
+        """Restore the claims from the last run.
 
-    def _pending(self) -> set[str]:
+        Without a file, a node of 0.6.0 has claims on all its unguarded disks.
+        """
+        stored = await self._file.read()
+        self._is_upgrade, stored = stored is None and after_0_6, stored or StoredClaims()
+        await self._luns.refresh()
+        seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)
+        self._claims = stored.without(seen)
+        self._wanted, self._lasting = self._claims.private, self._claims.lasting
+        had = (
+            (await self._devices.publication.published_async()).luns - self._pending_luns() if self._is_upgrade else ()
+        )
+        await self._make_private({*self._luns.system, *filter(can_be_claimed, had)}.difference(seen))
+
+    def _pending_luns(self) -> set[str]:
         """Name the LUNs that have waited for a round under the last daemon. They have come since the upgrade."""
         disks = (x.device for x in self._devices.known.values() if not (x.guarding.guarded or x.device.below))
-        return {each.lun for disk in disks if self._devices.table.waits(disk.dev) for each in disk.resources}
+        return {each.lun for disk in disks if self._devices.table.is_pending(disk.dev) for each in disk.resources}
 
     async def inherit(self, lun: str) -> None:
         """Claim a new disk without the store, if this node had it before under a claim. The boot cannot wait."""
-        if not can_be_claimed(lun) or lun in self._devices.other_nodes.seen():
+        if not can_be_claimed(lun) or lun in self._devices.other_nodes.nodes_by_lun():
             return
         if self._is_upgrade and boot_ns() < _BOOT_NS:
-            await self._take({lun})
-        elif lun not in self._now.listed and (old := await self._replaced_by(lun)):
-            contents = {lun if each == old else each: words for each, words in self._now.contents.items()}
-            self._now = self._now._replace(contents=contents)
-            await self._take({lun})
+            await self._make_private({lun})
+        elif lun not in self._claims.listed and (old := await self._replaced_by(lun)):
+            contents = {lun if each == old else each: ids for each, ids in self._claims.contents.items()}
+            self._claims = self._claims._replace(contents=contents)
+            await self._make_private({lun})
 
     async def _replaced_by(self, lun: str) -> str:
         """Name the claimed disk whose place a local one has taken, as after a restore or in a clone."""
-        absent = self._awaited.intersection(self._now.contents) - (await self._devices.publication.now()).luns
-        words = await self._signs.content_of(lun) if absent else ()
-        return min((x for x in absent if not self._now.contents[x].isdisjoint(words)), default="")
+        absent = (
+            self._awaited.intersection(self._claims.contents) - (await self._devices.publication.published_async()).luns
+        )
+        ids = await self._signs.content_of(lun) if absent else ()
+        return min((x for x in absent if not self._claims.contents[x].isdisjoint(ids)), default="")
 
-    async def _take(self, luns: Iterable[str]) -> None:
+    async def _make_private(self, luns: Iterable[str]) -> None:
         """Make LUNs private without a round."""
-        now, new = self._now, frozenset(luns)
+        now, new = self._claims, frozenset(luns)
         upgraded = now.upgraded | new if self._is_upgrade else now.upgraded
-        self._now = now._replace(lasting=now.lasting | new, of_boot=now.of_boot - new, upgraded=upgraded)
+        self._claims = now._replace(lasting=now.lasting | new, of_boot=now.of_boot - new, upgraded=upgraded)
         self._wanted, self._lasting = self._wanted | new, self._lasting | new
-        await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
+        await self._apply_claims(
+            replace(self._devices.other_nodes.claims or DiskClaims(), private=self._claims.private)
+        )
         if not (self._is_upgrade or self._file.is_foreign):  # the next start must know that; a clone may be renamed yet
-            await self._file.write_soon(self._now)
+            await self._file.write_soon(self._claims)
 
-    async def choose(self, look: Telling) -> None:
+    async def choose(self, reader: StoreReader) -> None:
         """Choose the claims to publish. Raises StoreUnavailable."""
         await self._forget_retired()
-        luns, private = self._luns, self._now.private
-        listed = (await self._devices.publication.now()).luns
-        await luns.look()
-        free = {*filter(can_be_claimed, listed - luns.seen.keys())} - luns.of_system
-        if new := free - private - self._movers:  # a claim in vain would refuse the others for a round
-            others = (each for each in await look.nodes() if each.holder.node != self._here)
+        luns, private = self._luns, self._claims.private
+        listed = (await self._devices.publication.published_async()).luns
+        await luns.refresh()
+        free = {*filter(can_be_claimed, listed - luns.seen.keys())} - luns.system
+        if new := free - private - self._movable:  # a claim in vain would refuse the others for a round
+            others = (each for each in await reader.nodes() if each.holder.node != self._here)
             free -= {lun for record in others for lun in new.intersection(record.luns)}
-        if free or self._now.contents:
-            await self._signs.look()
+        if free or self._claims.contents:
+            await self._signs.refresh()
         signs, self._awaited = self._signs.found, self._awaited - listed
         # A line whose disk has fallen off, or whose volume is not active, still needs that disk at the next boot.
-        missed = self._missed()
-        absent, booted = self._now.lasting - listed - luns.of_system, signs.booted | missed
-        stay = self._staying(absent) | (absent & missed)
+        missed = self._missing_boot_luns()
+        absent, booted = self._claims.lasting - listed - luns.system, signs.booted | missed
+        stay = self._expected_back(absent) | (absent & missed)
         default = self._policy.now.defaults.multi_attached
         if default is not MultiAttached.LEASE:
-            self._now = self._now._replace(upgraded=frozenset())
+            self._claims = self._claims._replace(upgraded=frozenset())
         halves = self._note_shared_pools(free) if default is MultiAttached.LEASE else frozenset()
-        moving = halves | ((free & self._now.listed.keys()) - private) | (signs.remote - booted - self._now.upgraded)
-        self._movers = frozenset(free & (moving | signs.managed) if default is MultiAttached.LEASE else ())
-        self._wanted = (stay | free | luns.of_system) - self._movers
+        moving = (
+            halves | ((free & self._claims.listed.keys()) - private) | (signs.remote - booted - self._claims.upgraded)
+        )
+        self._movable = frozenset(free & (moving | signs.managed) if default is MultiAttached.LEASE else ())
+        self._wanted = (stay | free | luns.system) - self._movable
         guarded_next = signs.managed if default is MultiAttached.REFUSE else frozenset()  # if the claim has ended
         may_move = free - signs.stacked if self._has_pods else guarded_next
-        self._lasting = self._wanted - ((may_move - booted) | luns.enforced) | luns.of_system
+        self._lasting = self._wanted - ((may_move - booted) | luns.enforced) | luns.system
         self._ended_before = self._ending
         if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
-            await self._give_up(left)
+            await self._drop_claims(left)
 
     async def _forget_retired(self) -> None:
-        """Kubernetes tells a round only of neighbours, so list all nodes now and then, while some are noted."""
-        if self._has_pods and self._now.listed and boot_ns() >= self._members_due_ns:
-            self._members_due_ns = boot_ns() + _MEMBERS_NS
+        """Forget retired nodes.
+
+        On Kubernetes a round shows only neighbours, so list all nodes now and then, while some are noted.
+        """
+        if self._has_pods and self._claims.listed and boot_ns() >= self._members_due_ns:
+            self._members_due_ns = boot_ns() + _MEMBERS_INTERVAL_NS
             members = {each.holder.node for each in await self._members()}
-            self._now = self._now._replace(listed=peers.ever_listed(self._now.listed, {}, members, self._told.luns))
+            self._claims = self._claims._replace(
+                listed=peers.ever_listed(self._claims.listed, {}, members, self._published.luns)
+            )
 
     def _note_shared_pools(self, free: set[str]) -> frozenset[str]:
         """Select the LUNs that form a pool with a shared one, or two nodes could each run a half.
 
         They count as listed by those nodes, so they stay leased while the shared one is absent.
         """
-        listed, found = self._now.listed, dict[str, frozenset[str]]()
+        listed, found = self._claims.listed, dict[str, frozenset[str]]()
         for pool in self._signs.found.pools:
             nodes = frozenset(x for lun in pool for x in (*listed.get(lun, ()), *self._luns.seen.get(lun, ())))
             found |= {lun: nodes | found.get(lun, nodes) for lun in pool & free if nodes}
         if any(listed.get(lun) != nodes for lun, nodes in found.items()):
-            self._now = self._now._replace(listed={**listed, **found})
+            self._claims = self._claims._replace(listed={**listed, **found})
         return frozenset(found)
 
-    async def has_lost_a_disk(self) -> bool:
-        """Tell whether a local disk without a line has left since the last round, and take it out of the file."""
-        signs, listed = self._signs.found, (await self._devices.publication.now()).luns
-        needed = self._awaited | self._luns.of_system | signs.booted | signs.remote | self._missed()
-        if self._is_upgrade or not (left := (self._now.private & self._told.luns) - listed - needed):
+    async def drop_lost_disks(self) -> bool:
+        """Drop the claims on local disks without a line that have left since the last round.
+
+        It takes them out of the file, and returns True if there was one.
+        """
+        signs, listed = self._signs.found, (await self._devices.publication.published_async()).luns
+        needed = self._awaited | self._luns.system | signs.booted | signs.remote | self._missing_boot_luns()
+        if self._is_upgrade or not (left := (self._claims.private & self._published.luns) - listed - needed):
             return False
-        await self._give_up(left)
+        await self._drop_claims(left)
         return True
 
-    async def _give_up(self, luns: frozenset[str]) -> None:
-        self._now = self._now.without(luns)
-        await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
-        await self._file.write_soon(self._now)
+    async def _drop_claims(self, luns: frozenset[str]) -> None:
+        self._claims = self._claims.without(luns)
+        await self._apply_claims(
+            replace(self._devices.other_nodes.claims or DiskClaims(), private=self._claims.private)
+        )
+        await self._file.write_soon(self._claims)
 
-    def _missed(self) -> set[str]:
-        return {lun for lun, words in self._now.contents.items() if words & self._signs.found.missing}
+    def _missing_boot_luns(self) -> set[str]:
+        return {lun for lun, ids in self._claims.contents.items() if ids & self._signs.found.missing}
 
-    def _staying(self, absent: frozenset[str]) -> frozenset[str]:
+    def _expected_back(self, absent: frozenset[str]) -> frozenset[str]:
         """Select the absent LUNs that a boot has yet to bring, or from which a shutdown has logged out."""
         if not (absent and self._signs.is_between_boots()):
             return frozenset()
         signs = self._signs.found
-        return absent & (self._awaited | signs.booted | signs.remote.difference(self._now.listed))
+        return absent & (self._awaited | signs.booted | signs.remote.difference(self._claims.listed))
 
-    def listed(self, mine: Published) -> Published:
+    def add_absent_luns(self, mine: PublishedFacts) -> PublishedFacts:
         """Add the claimed LUNs that are absent. A node that gets one of them finds this one only by its list."""
-        absent = (self._now.private | self._file.may_have.private) - self._luns.of_system - mine.luns
+        absent = (self._claims.private | self._file.maybe_on_disk.private) - self._luns.system - mine.luns
         return replace(mine, luns=mine.luns | absent) if absent else mine
 
-    def added_to(self, mine: Published) -> Published:
+    def add_claims(self, mine: PublishedFacts) -> PublishedFacts:
         """Add the claims. ``mine`` must have the LUNs that are used without a lease."""
-        unleased, on_disk = mine.unleased or frozenset(), self._file.may_have
+        unleased, on_disk = mine.unleased or frozenset(), self._file.maybe_on_disk
         if ANY_LUN not in unleased:
             self._ending -= self._ended_before - unleased
-        claimed = (self._wanted | self._ending | self._now.private | on_disk.private) & mine.luns
-        lasting = self._lasting | self._now.lasting | on_disk.lasting
-        return replace(mine, claims={lun: Claim.LASTING if lun in lasting else Claim.OF_BOOT for lun in claimed})
+        claimed = (self._wanted | self._ending | self._claims.private | on_disk.private) & mine.luns
+        lasting = self._lasting | self._claims.lasting | on_disk.lasting
+        return replace(
+            mine, claims={lun: ClaimKind.LASTING if lun in lasting else ClaimKind.OF_BOOT for lun in claimed}
+        )
 
-    def has_published(self, mine: Published) -> None:
-        self._told = mine
+    def on_published(self, mine: PublishedFacts) -> None:
+        self._published = mine
         self._cleared &= mine.luns
 
-    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
-        """Decide by a look after the publication, whose lists the devices have learnt. Raises StoreUnavailable."""
-        await self._luns.look()
-        told, seen, before = self._told, self._luns.seen, self._now.private
-        state = (told, self._wanted, self._lasting, self._movers, self._signs.found, before, seen, own, others)
+    async def settle(self, reader: StoreReader, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        """Decide the claims from a read of the store after the publication.
+
+        The devices must have learnt that read's lists. Raises StoreUnavailable.
+        """
+        await self._luns.refresh()
+        published, seen, before = self._published, self._luns.seen, self._claims.private
+        state = (published, self._wanted, self._lasting, self._movable, self._signs.found, before, seen, own, others)
         if state != self._settled_for:
-            read_back = told.luns.intersection(lun for record in own for lun in record.luns)
-            wanted, claims = self._wanted.difference(seen), told.claims or {}
+            read_back = published.luns.intersection(lun for record in own for lun in record.luns)
+            wanted, claims = self._wanted.difference(seen), published.claims or {}
             new = (wanted & read_back).intersection(claims) - before
-            leased = new & await self._leased_by_others(look) if new else frozenset()
-            settled = read_back & (seen.keys() | self._movers | leased)
+            leased = new & await self._leased_by_others(reader) if new else frozenset()
+            settled = read_back & (seen.keys() | self._movable | leased)
             claimed = await self._claims_of(others, settled - self._cleared)
             listed = await self._ever_listed(others)
-            inherited = self._now.private - before  # while this has waited
-            private = (wanted & (before | self._luns.of_system)) | (new - leased) | inherited
-            known = self._now.lasting | {lun for lun, kind in claims.items() if kind is Claim.LASTING}
+            inherited = self._claims.private - before  # while this has waited
+            private = (wanted & (before | self._luns.system)) | (new - leased) | inherited
+            known = self._claims.lasting | {lun for lun, kind in claims.items() if kind is ClaimKind.LASTING}
             lasting = private & self._lasting & known
             self._ending |= before - private
             self._cleared |= settled.difference(claimed)
-            self._now = Stored(
-                lasting, private - lasting, self._contents(lasting), listed, self._now.upgraded & private
+            self._claims = StoredClaims(
+                lasting, private - lasting, self._content_ids(lasting), listed, self._claims.upgraded & private
             )
-            await self._tell_devices(Claims(private, settled, claimed, self._fence_remedies(others, claimed)))
+            await self._apply_claims(DiskClaims(private, settled, claimed, self._fence_remedies(others, claimed)))
             self._settled_for, self._is_upgrade = None if leased else state, False
-        await self._file.write_soon(self._now)
+        await self._file.write_soon(self._claims)
 
-    async def _leased_by_others(self, look: Telling) -> set[str]:
-        leases = (each for each in await look.leases() if each.liveness not in TAKEN_OVER)
+    async def _leased_by_others(self, reader: StoreReader) -> set[str]:
+        leases = (each for each in await reader.leases() if each.liveness not in TAKEN_OVER)
         return {each.lease.resource.lun for each in leases if each.lease.holder.node != self._here}
 
-    async def _claims_of(self, others: Sequence[NodeRecord], luns: frozenset[str]) -> dict[str, Mapping[str, Claim]]:
+    async def _claims_of(
+        self, others: Sequence[NodeRecord], luns: frozenset[str]
+    ) -> dict[str, Mapping[str, ClaimKind]]:
         nodes = {node for lun in luns for node in self._luns.seen.get(lun, ())}
         if not (records := [each for each in others if each.holder.node in nodes]):
             return {}
         names = {name: lun for lun in luns for name in (lun, *self._luns.other_names.get(lun, ()))}
-        unsaid = Claim.OF_BOOT if self._has_pods else Claim.LASTING
-        return {**await asyncio.to_thread(peers.claims_on, names, records, unsaid)}
+        default_kind = ClaimKind.OF_BOOT if self._has_pods else ClaimKind.LASTING
+        return {**await asyncio.to_thread(peers.claims_on, names, records, default_kind)}
 
     def _fence_remedies(self, others: Sequence[NodeRecord], claimed: Mapping[str, Iterable[str]]) -> dict[str, str]:
         nodes = {node for some in claimed.values() for node in some}
-        asking = silent_and_asking((x for x in others if x.holder.node in nodes), has_pods=self._has_pods)
+        asking = silent_enforcing_peers((x for x in others if x.holder.node in nodes), has_pods=self._has_pods)
         return {node: each.fence_remedy() for node, each in asking.items()}
 
     async def _ever_listed(self, others: Sequence[NodeRecord]) -> Sets:
-        """Kubernetes tells only of neighbours, so there their lists are not kept."""
-        made_of = (self._luns.seen, {each.holder.node for each in others}, self._told.luns)
+        """Return the nodes that have ever listed each LUN.
+
+        Kubernetes shows only neighbours, so there their lists are not kept.
+        """
+        made_of = (self._luns.seen, {each.holder.node for each in others}, self._published.luns)
         if self._has_pods or made_of == self._listed_for:
-            return self._now.listed
-        listed = await asyncio.to_thread(peers.ever_listed, self._now.listed, *made_of)
+            return self._claims.listed
+        listed = await asyncio.to_thread(peers.ever_listed, self._claims.listed, *made_of)
         self._listed_for = made_of
         return listed
 
-    def _contents(self, luns: frozenset[str]) -> Sets:
-        """Keep the old words during a shutdown, which takes disks away, and while a line misses its device."""
-        signs, old, none = self._signs.found, self._now.contents, frozenset[str]()
+    def _content_ids(self, luns: frozenset[str]) -> Sets:
+        """Return the UUIDs and line paths that identify each LUN.
+
+        The old ones stay during a shutdown, which takes disks away, and while a line misses its device.
+        """
+        signs, old, none = self._signs.found, self._claims.contents, frozenset[str]()
         keeps = self._signs.is_between_boots()
-        kept = {lun: words for lun, words in old.items() if keeps or words & signs.missing}
+        kept = {lun: ids for lun, ids in old.items() if keeps or ids & signs.missing}
         return {x: signs.uuids.get(x, none) | signs.lines.get(x, none) | kept.get(x, none) for x in luns}
 
-    async def _tell_devices(self, claims: Claims) -> None:
+    async def _apply_claims(self, claims: DiskClaims) -> None:
         devices = self._devices
         before, devices.other_nodes.claims = devices.other_nodes.claims, claims
         if before is None:
-            await devices.classifier.judge_again([dev for dev, x in devices.known.items() if not x.device.system])
+            await devices.classifier.reclassify([dev for dev, x in devices.known.items() if not x.device.system])
         else:
-            await devices.classifier.judge_again(
-                {x: None for lun in claims.differences(before) for x in devices.catalogue.numbers_on(lun)}
+            await devices.classifier.reclassify(
+                {x: None for lun in claims.changed_luns(before) for x in devices.catalogue.numbers_on(lun)}
             )

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells the disks that stay with this node from those that may move to another one. No bus proves that a disk stays."""
+"""Find signs that a disk stays with this node, or may move to another one.
+
+No bus proves that a disk stays.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from enforcer.boot.fstab.check import Finder, read_boot
+from enforcer.boot.fstab.check import DeviceFinder, read_boot
 from enforcer.boot.hold import members, udev
 from enforcer.daemon.claims.stored import NO_SETS, Sets
 from enforcer.daemon.devices.devices import Devices
@@ -20,15 +23,15 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.pools.lvm_raid import is_raid_leg
 
 _NETWORKS = frozenset({"iscsi", "fc", "nvme-fabrics", "rbd"})
-_MEMBERS = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache
+_MEMBER_TYPES = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache
 _ZFS = "zfs_member"  # no device lies above it
-_OF_POOLS = ("linux_raid_member", "btrfs", _ZFS)  # all members of one have the same UUID
+_POOL_TYPES = ("linux_raid_member", "btrfs", _ZFS)  # all members of one have the same UUID
 _UUIDS = ("ID_FS_UUID_ENC", "ID_PART_TABLE_UUID")
 _TABLES = ("etc/fstab", "etc/crypttab")
-_AGAIN_S = 63.0  # units and Pacemaker's stored resources change without a word
+_RESCAN_S = 63.0  # units and Pacemaker's stored resources change without a word
 
 
-class Found(NamedTuple):
+class MobilitySigns(NamedTuple):
     """The LUNs that have each sign."""
 
     remote: frozenset[str] = frozenset()
@@ -41,8 +44,11 @@ class Found(NamedTuple):
     pools: frozenset[frozenset[str]] = frozenset()  # the LUNs of each array or pool that may run without some of them
 
 
-class Signs:
-    """``managed()`` lists the devices that Pacemaker's resources name. ``cib()`` changes when those may have."""
+class MobilityScanner:
+    """Scans this node for signs that its disks stay or move.
+
+    ``managed()`` lists the devices that Pacemaker's resources name. ``cib()`` changes when those may have.
+    """
 
     def __init__(
         self,
@@ -52,28 +58,29 @@ class Signs:
         cib: Callable[[], object],
     ) -> None:
         self._devices, self._disks, self._root, self._managed, self._cib = devices, disks, disks.root, managed, cib
-        self._made_of: tuple[object, ...] = ()
-        self._again_s = -math.inf
-        self.found = Found()
+        self._cache_key: tuple[object, ...] = ()
+        self._next_scan_s = -math.inf
+        self.found = MobilitySigns()
 
-    async def look(self) -> None:
-        """Bring ``found`` up to date, unless nothing has changed for a while."""
+    async def refresh(self) -> None:
+        """Update ``found``, unless nothing has changed and the last scan is recent."""
         now_s = asyncio.get_running_loop().time()
-        made_of = (self._devices.catalogue.changes, self._cib(), await asyncio.to_thread(self._edits))
-        if made_of == self._made_of and now_s < self._again_s:
+        cache_key = (self._devices.catalogue.changes, self._cib(), await asyncio.to_thread(self._table_change_times))
+        if cache_key == self._cache_key and now_s < self._next_scan_s:
             return
-        managed = [self._as_found(x) for x in await self._managed() if not x.backing]  # each node has its own replica
-        devices = [self._as_found(each.own) for each in self._devices.known.values()]
+        # Each node has its own replica.
+        managed = [self._with_hardware_name(x) for x in await self._managed() if not x.backing]
+        devices = [self._with_hardware_name(each.own) for each in self._devices.known.values()]
         found = await asyncio.to_thread(self._read, devices, managed)
         if self.is_between_boots():  # a shutdown stops the stacks, and then takes the disks away
             old = self.found
             remote, booted, stacked = old.remote | found.remote, old.booted | found.booted, old.stacked | found.stacked
             found = found._replace(remote=remote, booted=booted, stacked=stacked, managed=old.managed | found.managed)
-        self.found, self._made_of, self._again_s = found, made_of, now_s + _AGAIN_S
+        self.found, self._cache_key, self._next_scan_s = found, cache_key, now_s + _RESCAN_S
 
-    def _as_found(self, device: Device) -> Device:
+    def _with_hardware_name(self, device: Device) -> Device:
         """Add its hardware's name to a copy in use, which has only the content name that it has lost."""
-        found = known.found if (known := self._devices.known.get(device.dev)) else None
+        found = known.scanned if (known := self._devices.known.get(device.dev)) else None
         return widened(device, [found]) if found and not {*found.resources} <= {*device.resources} else device
 
     async def content_of(self, lun: str) -> frozenset[str]:
@@ -94,29 +101,37 @@ class Signs:
             return await asyncio.to_thread(read)
         return frozenset()
 
-    def _edits(self) -> list[int]:
+    def _table_change_times(self) -> list[int]:
         return [path.stat().st_ctime_ns for name in _TABLES if (path := self._root / name).exists()]
 
-    def _read(self, devices: Sequence[Device], managed: Sequence[Device]) -> Found:
+    def _read(self, devices: Sequence[Device], managed: Sequence[Device]) -> MobilitySigns:
         remote = _luns(each for each in devices if not _NETWORKS.isdisjoint(each.all_transports))
-        told = [(each, udev.record(self._root, each.dev).properties) for each in devices]
-        types, lower = ((x, record.get("ID_FS_TYPE", "")) for x, record in told), {y for x in devices for y in x.below}
-        stacked = _luns(x for x, kind in types if kind == _ZFS or (kind.endswith(_MEMBERS) and x.dev in lower))
-        uuids = _by_lun((each, record.get(key, "")) for each, record in told for key in _UUIDS)
-        led: list[tuple[Device | None, str]] = []
+        records = [(each, udev.read_record(self._root, each.dev).properties) for each in devices]
+        types, lower = (
+            ((x, record.get("ID_FS_TYPE", "")) for x, record in records),
+            {y for x in devices for y in x.below},
+        )
+        stacked = _luns(x for x, kind in types if kind == _ZFS or (kind.endswith(_MEMBER_TYPES) and x.dev in lower))
+        uuids = _by_lun((each, record.get(key, "")) for each, record in records for key in _UUIDS)
+        line_devices: list[tuple[Device | None, str]] = []
         with contextlib.suppress(OSError):  # the check of the next boot reports that
-            boot, finder = read_boot(self._root, None), Finder(self._root, devices)
-            led = [(finder.find(x.disk), x.disk) for x in boot.lines if x.disk and boot.starter(x)]
-        lines, missing = _by_lun(led), frozenset(path for device, path in led if device is None)
-        used = {word for lun in lines for word in uuids.get(lun, ())}  # a line finds only one disk of a btrfs
-        booted = frozenset(lines).union(lun for lun, words in uuids.items() if words & used)
+            boot, finder = read_boot(self._root, None), DeviceFinder(self._root, devices)
+            line_devices = [(finder.find(x.disk), x.disk) for x in boot.lines if x.disk and boot.starter(x)]
+        lines, missing = _by_lun(line_devices), frozenset(path for device, path in line_devices if device is None)
+        used = {value for lun in lines for value in uuids.get(lun, ())}  # a line finds only one disk of a btrfs
+        booted = frozenset(lines).union(lun for lun, ids in uuids.items() if ids & used)
         moved = _luns(managed)
-        parts = [resource for device, _ in led if device for resource in device.resources if resource.lun in moved]
-        own = {x.lun for x in parts if not any(x.meets(resource) for each in managed for resource in each.resources)}
-        return Found(remote, booted, stacked - remote, moved - own, uuids, lines, missing, _pools(told))
+        parts = [
+            resource for device, _ in line_devices if device for resource in device.resources if resource.lun in moved
+        ]
+        own = {x.lun for x in parts if not any(x.overlaps(resource) for each in managed for resource in each.resources)}
+        return MobilitySigns(remote, booted, stacked - remote, moved - own, uuids, lines, missing, _pools(records))
 
     def is_between_boots(self) -> bool:
-        """Tell whether the system boots or shuts down (systemd-user-sessions(8)). Its disks may be away then."""
+        """Return True while the system boots or shuts down (systemd-user-sessions(8)).
+
+        Its disks may be away then.
+        """
         return os.access(self._root / "run/nologin", os.F_OK)
 
 
@@ -124,20 +139,20 @@ def _luns(devices: Iterable[Device]) -> frozenset[str]:
     return frozenset(resource.lun for device in devices for resource in device.resources)
 
 
-def _pools(told: Sequence[tuple[Device, Mapping[str, str]]]) -> frozenset[frozenset[str]]:
+def _pools(records: Sequence[tuple[Device, Mapping[str, str]]]) -> frozenset[frozenset[str]]:
     """Group the LUNs by udev's records. The legs of LVM's RAID are known only while it runs."""
     by_uuid: dict[str, list[Device]] = {}
-    for device, record in told:
-        if record.get("ID_FS_TYPE") in _OF_POOLS and (uuid := record.get("ID_FS_UUID_ENC")):
+    for device, record in records:
+        if record.get("ID_FS_TYPE") in _POOL_TYPES and (uuid := record.get("ID_FS_UUID_ENC")):
             by_uuid.setdefault(uuid, []).append(device)
-    legs = {device.dev for device, _ in told if is_raid_leg(device)}
-    raids = ([device] for device, _ in told if not legs.isdisjoint(device.below))
+    legs = {device.dev for device, _ in records if is_raid_leg(device)}
+    raids = ([device] for device, _ in records if not legs.isdisjoint(device.below))
     return frozenset(luns for luns in map(_luns, (*by_uuid.values(), *raids)) if len(luns) > 1)
 
 
-def _by_lun(words: Iterable[tuple[Device | None, str]]) -> Sets:
+def _by_lun(ids: Iterable[tuple[Device | None, str]]) -> Sets:
     found: dict[str, set[str]] = {}
-    for device, word in words:
-        for lun in _luns([device] if device and word else ()):
-            found.setdefault(lun, set()).add(word)
+    for device, value in ids:
+        for lun in _luns([device] if device and value else ()):
+            found.setdefault(lun, set()).add(value)
     return {lun: frozenset(some) for lun, some in found.items()}

@@ -20,7 +20,7 @@ Sets = Mapping[str, frozenset[str]]
 NO_SETS: Sets = MappingProxyType({})
 
 
-class Stored(NamedTuple):
+class StoredClaims(NamedTuple):
     """The content of the file."""
 
     lasting: frozenset[str] = frozenset()
@@ -33,65 +33,77 @@ class Stored(NamedTuple):
     def private(self) -> frozenset[str]:
         return self.lasting | self.of_boot
 
-    def without(self, luns: Collection[str]) -> Stored:
-        """End these claims."""
-        contents = {lun: words for lun, words in self.contents.items() if lun not in luns}
+    def without(self, luns: Collection[str]) -> StoredClaims:
+        """Return a copy without the claims on these LUNs."""
+        contents = {lun: ids for lun, ids in self.contents.items() if lun not in luns}
         lasting, of_boot = self.lasting.difference(luns), self.of_boot.difference(luns)
         return self._replace(lasting=lasting, of_boot=of_boot, contents=contents)
 
 
-class Writer(NamedTuple):
-    """Who has written the file."""
+class ClaimFileOwner(NamedTuple):
+    """The node, hardware and boot that wrote the file."""
 
     node: str
     hardware: str  # "" if the machine tells of none
     boot_id: str
 
-    def is_clone_of(self, other: Writer) -> bool:
-        """A restored node keeps its name, and a renamed one its hardware."""
+    def is_clone_of(self, other: ClaimFileOwner) -> bool:
+        """Return True if this machine is a clone of the other one.
+
+        A restored node keeps its name, and a renamed one its hardware.
+        """
         return self.node != other.node and not (self.hardware and self.hardware == other.hardware)
 
 
 class ClaimFile:
-    """Writes in a thread, one write at a time. A slow disk delays neither verdicts nor rounds."""
+    """The file with this node's claims.
 
-    def __init__(self, path: Path, me: Writer) -> None:
+    Writes in a thread, one write at a time. A slow disk delays neither verdicts nor rounds.
+    """
+
+    def __init__(self, path: Path, me: ClaimFileOwner) -> None:
         self._path, self._me = path, me
-        self._written: Stored | None = None
+        self._written: StoredClaims | None = None
         self._writing: asyncio.Task[None] | None = None
-        self._trouble = ""
+        self._last_error = ""
         self.is_foreign = False  # other hardware has written it last
-        self.may_have = Stored()  # the claims that a later start may find, also after a write that has failed
+        # The claims that a later start may find, also after a write that has failed.
+        self.maybe_on_disk = StoredClaims()
 
-    async def read(self) -> Stored | None:
-        """Return None if there is no file. A damaged one holds no claim, so each disk is claimed anew."""
+    async def read(self) -> StoredClaims | None:
+        """Read the claims, or return None if there is no file.
+
+        A damaged file holds no claim, so each disk is claimed again.
+        """
         try:
             body = json.loads(await asyncio.to_thread(self._path.read_bytes))
             lasting, of_boot, upgraded = (frozenset(map(str, body[x])) for x in ("lasting", "of_boot", "upgraded"))
             contents, listed = ({x: frozenset(map(str, y)) for x, y in body[z].items()} for z in ("contents", "listed"))
-            writer = Writer(*(str(body[key]) for key in Writer._fields))
+            writer = ClaimFileOwner(*(str(body[key]) for key in ClaimFileOwner._fields))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
             log.error("%s cannot be read (%s), so private disks need the store once", self._path, error)
-            return Stored()
+            return StoredClaims()
         self.is_foreign = writer.hardware != self._me.hardware
         if self._me.is_clone_of(writer):  # the claims are the original's, and only copies of its disks are private here
-            return Stored(contents=contents, listed=listed | dict.fromkeys(lasting | of_boot, frozenset({writer.node})))
+            return StoredClaims(
+                contents=contents, listed=listed | dict.fromkeys(lasting | of_boot, frozenset({writer.node}))
+            )
         of_boot = of_boot if writer.boot_id == self._me.boot_id else frozenset()
-        self.may_have = Stored(lasting, of_boot, contents, listed, upgraded)
-        self._written = self.may_have if writer == self._me else None
-        return self.may_have
+        self.maybe_on_disk = StoredClaims(lasting, of_boot, contents, listed, upgraded)
+        self._written = self.maybe_on_disk if writer == self._me else None
+        return self.maybe_on_disk
 
-    async def write_soon(self, stored: Stored) -> None:
+    async def write_soon(self, stored: StoredClaims) -> None:
         """Write unless the file has that content. The caller calls again in the next round."""
         if stored != self._written and (self._writing is None or self._writing.done()):
-            before, self._written = self.may_have, None
-            self.may_have = Stored(before.lasting | stored.lasting, before.of_boot | stored.of_boot)
+            before, self._written = self.maybe_on_disk, None
+            self.maybe_on_disk = StoredClaims(before.lasting | stored.lasting, before.of_boot | stored.of_boot)
             self._writing = asyncio.create_task(self._write(stored))
             await asyncio.wait({self._writing}, timeout=_WRITE_S)
 
-    async def _write(self, stored: Stored) -> None:
+    async def _write(self, stored: StoredClaims) -> None:
         def write() -> None:
             body = {"schema": 1, **self._me._asdict(), **stored._asdict()}
             body |= {"contents": dict(stored.contents), "listed": dict(stored.listed)}
@@ -99,8 +111,8 @@ class ClaimFile:
 
         try:
             await asyncio.to_thread(write)
-            self._written, self.may_have, self._trouble, self.is_foreign = stored, stored, "", False
+            self._written, self.maybe_on_disk, self._last_error, self.is_foreign = stored, stored, "", False
         except OSError as error:
-            if str(error) != self._trouble:
+            if str(error) != self._last_error:
                 log.error("the next enforcerd may refuse private disks until the store answers: %s", error)
-            self._trouble = str(error)
+            self._last_error = str(error)

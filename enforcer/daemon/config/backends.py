@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the settings name, as objects: the lease store, the board beside it, the word of the cluster manager.
+"""Create the backends that the settings name: lease store, boards and cluster view.
 
-Nothing here waits for anybody: a store that is out of reach denies later, and does not keep the daemon from starting.
-Only what the settings name is loaded, and all of that before the daemon is ready: the disk it lies on may hang later.
+Nothing here waits: an unreachable store denies later, and does not keep the daemon from starting. Only what the
+settings name is imported, and all of that before the daemon is ready, because the disk with the code may hang later.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ from enforcer.node.identity import node_name, read_session
 from enforcer.node.keeper_state import running_ttl_s
 from enforcer.settings import Settings, StoreKind, ViewKind, membership
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.stores.board import Board, HasBoard, NoBoard
+from enforcer.stores.board import ConflictBoard, HasConflictBoard, LocalConflictBoard
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.mount_board import HasMountBoard, MountBoard
 
 if TYPE_CHECKING:
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
     from enforcer.stores.etcd.connection.access import EtcdAccess
-    from enforcer.stores.kubernetes.connection.api import Api
+    from enforcer.stores.kubernetes.connection.api import KubernetesApi
 
 log = logging.getLogger(__name__)
-OfName = Callable[[ResourceId], Guarantee]
+NamedLeaseGuarantee = Callable[[ResourceId], Guarantee]
 
 
-def make_access(settings: Settings) -> EtcdAccess | Api | None:
-    """The way to etcd or Kubernetes, which a reload may change; None for every other store."""
+def make_access(settings: Settings) -> EtcdAccess | KubernetesApi | None:
+    """Create the client for etcd or Kubernetes, which a reload may change. None for other stores."""
     if membership.obstacle(settings):
         return None
     if settings.store.kind is StoreKind.KUBERNETES:
-        from enforcer.stores.kubernetes.connection.api import Api
+        from enforcer.stores.kubernetes.connection.api import KubernetesApi
 
-        return Api(settings.store)
+        return KubernetesApi(settings.store)
     if settings.store.kind is not StoreKind.ETCD:
         return None
     from enforcer.stores.etcd.connection.access import EtcdAccess
@@ -56,15 +56,18 @@ def make_access(settings: Settings) -> EtcdAccess | Api | None:
     return EtcdAccess(settings.store, node_name(settings.node.name))
 
 
-class Guarantees:
-    """What a new lease may promise. A store that wants to know is made before the promises are."""
+class GuaranteeSource:
+    """Supplies the guarantee of each new lease to a store, which is created before the promises."""
 
-    def __init__(self, sources: Callable[[], tuple[Promises, OfName]] | None) -> None:
-        """``sources()`` is called at each grant. It returns the promises, and what the lease of a name may promise."""
+    def __init__(self, sources: Callable[[], tuple[Promises, NamedLeaseGuarantee]] | None) -> None:
+        """Store the callback that supplies the promises.
+
+        ``sources()`` is called at each grant. It returns the promises, and what the lease of a name may promise.
+        """
         self._sources = sources
 
-    def of(self, resources: frozenset[ResourceId]) -> Guarantee:
-        """Tell what a lease of these may promise. Without sources it promises nothing."""
+    def guarantee_for(self, resources: frozenset[ResourceId]) -> Guarantee:
+        """Return what a lease of these resources may promise. Without sources it promises nothing."""
         if self._sources is None:
             return Guarantee.NONE
         promises, of_name = self._sources()
@@ -79,8 +82,10 @@ class Guarantees:
         return self._sources()[0].arm(resources, promised) if self._sources and promised in SELF_FENCING else promised
 
 
-def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, guarantees: Guarantees) -> LeaseStore:
-    """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
+def make_store(
+    settings: Settings, me: Holder, access: EtcdAccess | KubernetesApi | None, guarantees: GuaranteeSource
+) -> LeaseStore:
+    """Create the store without opening it. ``guarantees`` are for etcd and sanlock."""
     store, state_dir = settings.store, Path(settings.paths.state_dir)
     run_dir = Path(settings.paths.run_dir)
     if settings.change and settings.change.obstacle:
@@ -90,18 +95,20 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
     if store.kind is StoreKind.KUBERNETES:
         from enforcer.stores.kubernetes.store import KubernetesStore
 
-        return KubernetesStore(cast("Api", access), me, store.deadlines(), run_dir, lambda: read_session(run_dir)[0])
+        return KubernetesStore(
+            cast("KubernetesApi", access), me, store.deadlines(), run_dir, lambda: read_session(run_dir)[0]
+        )
     if access is not None:
-        from enforcer.stores.etcd.same_cluster import SameCluster
+        from enforcer.stores.etcd.same_cluster import VerifyingClient
         from enforcer.stores.etcd.store import EtcdStore
 
         return EtcdStore(
-            SameCluster(cast("EtcdAccess", access), state_dir, store.cluster, me.node, grants=True),
+            VerifyingClient(cast("EtcdAccess", access), state_dir, store.cluster, me.node, grants=True),
             store.cluster,
             me,
             session=lambda: read_session(run_dir)[0],
             ttl_s=max(store.ttl_s, running_ttl_s(run_dir)),  # a rebuild must outwait a session from before a change
-            guarantee=guarantees.of,
+            guarantee=guarantees.guarantee_for,
             preempts=False,
             arm=guarantees.arm,
         )
@@ -119,23 +126,25 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
             former_names=names,
         )
     if store.kind is StoreKind.SANLOCK:
-        from enforcer.stores.sanlock.client import Space
+        from enforcer.stores.sanlock.client import LockSpace
         from enforcer.stores.sanlock.store import SanlockStore
 
-        space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
-        return SanlockStore(me, space, state_dir, guarantee=guarantees.of, former_names=former_names(run_dir))
+        space = LockSpace(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
+        return SanlockStore(
+            me, space, state_dir, guarantee=guarantees.guarantee_for, former_names=former_names(run_dir)
+        )
     from enforcer.stores.sqlite import SqliteStore
 
     return SqliteStore(me, Path(store.path or state_dir / "leases.sqlite"))
 
 
-def make_board(store: LeaseStore) -> Board:
-    """Where uses on two nodes are told."""
-    return store.board() if isinstance(store, HasBoard) else NoBoard()
+def make_board(store: LeaseStore) -> ConflictBoard:
+    """Return the board on which uses on two nodes are published."""
+    return store.conflict_board() if isinstance(store, HasConflictBoard) else LocalConflictBoard()
 
 
 def make_mount_board(store: LeaseStore) -> MountBoard | None:
-    """Where nodes tell what they have mounted; None if the store has no place for it."""
+    """Return the board on which nodes publish their mounts, or None if the store has none."""
     return store.mount_board() if isinstance(store, HasMountBoard) else None
 
 
@@ -144,21 +153,22 @@ def make_view(
     resolve: Callable[[DevNum], Device],
     notice: Callable[[str, str, Mapping[str, object]], None],
     disks: DiskAccess | None,
-    configured: Callable[[Sequence[Managed]], None],
+    configured: Callable[[Sequence[ManagedResource]], None],
     named: Callable[[str, str], None],
 ) -> ClusterView:
-    """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
+    """Create the view of the cluster manager.
 
-    ``configured`` is told of its resources, and ``named`` of its names for node and cluster, whenever they were read.
+    ``resolve`` returns the current state of a device, and ``notice`` reports changes of the quorum. After each read,
+    ``configured`` gets the manager's resources, and ``named`` its names for the node and the cluster.
     """
     if settings.cluster.view is ViewKind.NONE:
         return NoCluster()
     from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 
     def changed(quorate: bool) -> None:
-        sentence = f"the cluster has {'a' if quorate else 'no'} quorum"
-        log.warning("%s", sentence)
-        notice("quorum", sentence, {"quorate": quorate})
+        message = f"the cluster has {'a' if quorate else 'no'} quorum"
+        log.warning("%s", message)
+        notice("quorum", message, {"quorate": quorate})
 
     disks = disks or DiskAccess()
     return PacemakerView(
@@ -174,10 +184,13 @@ def make_view(
 
 
 def is_multi_attached(devices: Devices, policy: CurrentPolicy, lun: str) -> bool:
-    """For the one-node store: does the hardware or a rule say that other nodes see this LUN? A name is everybody's."""
+    """Return True if the hardware or a rule says that other nodes see this LUN.
+
+    It is for the single-node store. A named lease always counts as shared.
+    """
     if is_name(lun):
         return True
-    for kind in devices.catalogue.kinds(lun):
+    for kind in devices.catalogue.guard_profiles(lun):
         rule = policy.now.rule(kind.rule) if kind.rule else None
         stated = rule.multi_attached if rule is not None else None
         if stated or (stated is None and kind.attached_by != "local"):

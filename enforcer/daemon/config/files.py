@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Looks whether the files of settings and policy still say what the daemon has taken from them.
+"""Check whether the settings and policy files still match what the daemon has loaded.
 
-A look reads the files in a thread, and parses only those that have changed. It goes by their content, because two
+A check reads the files in a thread, and parses only those that have changed. It goes by their content, because two
 edits can have the same time and size.
 """
 
@@ -32,7 +32,7 @@ _WAIT_S = 2.0  # for a look; the disk of the files may hang
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class LoadedConfig:
     """The result of the start, or of the last reload that has succeeded."""
 
     settings: Settings  # as they were read
@@ -42,17 +42,17 @@ class Taken:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """The result of a look. ``settings`` are the last taken if their file has a mistake."""
+class ConfigCheckResult:
+    """The result of a check. If the settings file has an error, ``settings`` are the last loaded."""
 
-    against: Taken
+    against: LoadedConfig
     settings: Settings
     policy_differs: bool = False
-    mistakes: tuple[str, ...] = ()  # only file and line, because the files may be private
+    errors: tuple[str, ...] = ()  # only file and line, because the files may be private
 
 
 def policy_stamp(settings: Settings) -> object:
-    """A value that changes with the policy's files."""
+    """Return a value that changes with the policy's files."""
     problems: list[Problem] = []
     return _stamp(policy_files(settings.paths.policy_dirs, problems), problems)
 
@@ -62,7 +62,10 @@ def _stamp(files: Iterable[str], problems: list[Problem]) -> object:
 
 
 def _settings_stamp(file: str) -> object:
-    """The mode decides whether a password may stand in the file, and the host's name is the node's by default."""
+    """Return a value that changes with the settings file, its mode and the host name.
+
+    The mode decides whether a password may stand in the file, and the host's name is the node's by default.
+    """
     try:
         mode = os.stat(file).st_mode  # noqa: PTH116, a Path takes longer than the call
     except OSError:
@@ -70,21 +73,24 @@ def _settings_stamp(file: str) -> object:
     return _stamp([file], []), mode, os.uname().nodename
 
 
-def _meaning(policy: Policy) -> object:
-    """The digest leaves out keys that decide no verdict, such as on_mounted."""
+def _comparable(policy: Policy) -> object:
+    """Return the policy's content without source positions, for comparing.
+
+    The digest leaves out keys that decide no verdict, such as on_mounted.
+    """
     return policy.defaults, [replace(rule, file="", line=0) for rule in policy.rules]
 
 
-class _Parsed(Generic[T]):
+class _ParseCache(Generic[T]):
     """The outcome of the last parse, which holds as long as the stamp is the same."""
 
-    def __init__(self, what: str) -> None:
-        self._what = what
+    def __init__(self, label: str) -> None:
+        self._label = label
         self._stamp: object = None
         self._outcome: tuple[T | None, tuple[str, ...]] = (None, ())
 
     def get(self, stamp: object, parse: Callable[[], T]) -> tuple[T | None, tuple[str, ...]]:
-        """The result, or None and the places of the mistakes."""
+        """Return the parsed result, or None and the locations of the errors."""
         if stamp != self._stamp:
             try:
                 self._outcome = parse(), ()
@@ -92,58 +98,58 @@ class _Parsed(Generic[T]):
                 places = (f"{each.file}:{each.line}" if each.line else each.file for each in error.problems)
                 self._outcome = None, tuple(dict.fromkeys(places))
             except Exception:  # an edit must not end the daemon
-                log.exception("%s cannot be compared with what is in force", self._what)
-                self._outcome = None, (self._what,)
+                log.exception("%s cannot be compared with what is in force", self._label)
+                self._outcome = None, (self._label,)
             self._stamp = stamp
         return self._outcome
 
 
-class Files:
-    """One look runs at a time, so a disk that hangs costs one thread."""
+class ConfigFileWatch:
+    """Watches the configuration files. One check runs at a time, so a hanging disk costs one thread."""
 
-    def __init__(self, started_with: Settings, taken: Callable[[], Taken], *, audit_only: bool) -> None:
+    def __init__(self, started_with: Settings, loaded: Callable[[], LoadedConfig], *, audit_only: bool) -> None:
         self._started_with = started_with
-        self._taken = taken
+        self._loaded = loaded
         self._audit_only = audit_only
-        self._settings = _Parsed[Settings]("the settings")
-        self._policy = _Parsed[bool]("the policy")
-        self._found: Found | None = None
-        self._looking: asyncio.Future[None] | None = None
+        self._settings = _ParseCache[Settings]("the settings")
+        self._policy = _ParseCache[bool]("the policy")
+        self._found: ConfigCheckResult | None = None
+        self._checking: asyncio.Future[None] | None = None
 
     @property
-    def found(self) -> Found:
-        """The result of the last look, or of a reload since then."""
-        taken = self._taken()
+    def found(self) -> ConfigCheckResult:
+        """The result of the last check, or of a reload since then."""
+        loaded = self._loaded()
         found = self._found
-        return found if found is not None and found.against is taken else Found(taken, taken.settings)
+        return found if found is not None and found.against is loaded else ConfigCheckResult(loaded, loaded.settings)
 
     async def run(self) -> None:
-        """Look again and again."""
+        """Check the files periodically."""
         while True:
             await tick(_EVERY_S)
-            await self.look()
+            await self.refresh()
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Bring ``found`` up to date, unless that takes long."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_WAIT_S):
-                if self._looking is not None and not self._looking.done():  # it may have begun before an edit
-                    await asyncio.wait([self._looking])
-                if self._looking is None or self._looking.done():
-                    self._looking = asyncio.get_running_loop().run_in_executor(None, self._look, self._taken())
-                await asyncio.wait([self._looking])
+                if self._checking is not None and not self._checking.done():  # it may have begun before an edit
+                    await asyncio.wait([self._checking])
+                if self._checking is None or self._checking.done():
+                    self._checking = asyncio.get_running_loop().run_in_executor(None, self._check, self._loaded())
+                await asyncio.wait([self._checking])
 
-    def _look(self, taken: Taken) -> None:
+    def _check(self, loaded: LoadedConfig) -> None:
         file = self._started_with.file
-        settings, mistakes = self._settings.get(
+        settings, errors = self._settings.get(
             _settings_stamp(file or DEFAULT_PATH), partial(load_settings, file or None)
         )
         stamp = policy_stamp(self._started_with)
         differs: bool | None = False
-        if stamp != taken.policy_stamp:
-            differs, more = self._policy.get((stamp, taken.policy.generation), partial(self._differs, taken.policy))
-            mistakes += more
-        self._found = Found(taken, settings or taken.settings, differs is not False, mistakes)
+        if stamp != loaded.policy_stamp:
+            differs, more = self._policy.get((stamp, loaded.policy.generation), partial(self._differs, loaded.policy))
+            errors += more
+        self._found = ConfigCheckResult(loaded, settings or loaded.settings, differs is not False, errors)
 
     def _differs(self, in_force: Policy) -> bool:
-        return _meaning(load_policy(self._started_with, 0, audit_only=self._audit_only)) != _meaning(in_force)
+        return _comparable(load_policy(self._started_with, 0, audit_only=self._audit_only)) != _comparable(in_force)

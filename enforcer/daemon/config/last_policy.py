@@ -24,7 +24,7 @@ def file_for(settings: Settings) -> Path:
     return Path(settings.paths.state_dir, f"last-policy{suffix}.json")
 
 
-def keep(settings: Settings, contents: Mapping[str, bytes]) -> None:
+def save(settings: Settings, contents: Mapping[str, bytes]) -> None:
     """Replace the copy if it differs. Raises OSError."""
     file = file_for(settings)
     text = json.dumps({"schema": 1, "files": [[name, content.decode()] for name, content in contents.items()]})
@@ -32,9 +32,9 @@ def keep(settings: Settings, contents: Mapping[str, bytes]) -> None:
     atomic_file.update(file, text.encode(), mode=0o600)
 
 
-def recall(settings: Settings) -> Policy | None:
+def load(settings: Settings) -> Policy | None:
     """Load the copy as the first generation. Returns None if there is no whole one."""
     with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError, PolicyErrors):
         files = json.loads(file_for(settings).read_bytes())["files"]
-        return parse.of_contents({name: text.encode() for name, text in files}, generation=1)
+        return parse.from_contents({name: text.encode() for name, text in files}, generation=1)
     return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""This node's session, as its keeper keeps it and as the kernel knows it, and what becomes of the node without it."""
+"""This node's session as the keeper and the kernel know it, and what happens when it is lost."""
 
 from __future__ import annotations
 
@@ -19,25 +19,31 @@ from enforcer.util.clock import boot_ns
 
 
 class OwnSession:
-    """Reads small files of the run directory and one table. Of a store without sessions there is nothing to tell."""
+    """Reads the session's state from the run directory and one kernel table.
+
+    A store without sessions has none to report.
+    """
 
     def __init__(self, settings: Settings, tables: Tables) -> None:
         self._settings, self._tables = settings, tables
         self._run_dir = Path(settings.paths.run_dir)
 
     def facts(self) -> SessionFacts | None:
-        """The session in the store; None if there is none now."""
+        """Return the session in the store, or None if there is none now."""
         return read_session(self._run_dir)[0] if self._settings.store.renews else None
 
     def deadline_ns(self) -> int | None:
-        """Boot clock until which the kernel trusts this node's leases; None for a store without sessions."""
+        """Return the boot clock time until which the kernel trusts this node's leases.
+
+        It is None for a store without sessions.
+        """
         if not self._settings.store.renews:
             return None
         element = self._tables.deadline.get(0)
         return int(element.deadline_ns) if element is not None else 0
 
     def left_s(self) -> float | None:
-        """Seconds until that deadline."""
+        """Return the seconds until the deadline."""
         deadline = self.deadline_ns()
         return None if deadline is None else (deadline - boot_ns()) / 1e9
 
@@ -55,31 +61,33 @@ class OwnSession:
         wanted = self._settings.deadlines()
         return replace(wanted, ttl_s=self.granted_ttl_s() or wanted.ttl_s).worst_takeover_s(SLACK_S, ROUND_S)
 
-    def silences_itself(self) -> bool:
+    def is_self_fencing(self) -> bool:
         """True if [lost] gives this machine a cut or a watchdog. The keeper may not have started yet."""
         tiers = self._settings.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace"))
         return bool(tiers.cut_s or tiers.watchdog_s)
 
-    def keeper_runs(self) -> bool:
-        """True while its process is there. Its files and the kernel's deadline outlive it."""
+    def is_keeper_running(self) -> bool:
+        """Return True while the keeper's process exists. Its files and the kernel's deadline outlive it."""
         return is_locked(self._run_dir / "keeper.lock")
 
     def status(self) -> dict[str, object]:
-        """For the verb ``status``."""
+        """Return the session's sections of ``status``."""
         deadline = self.deadline_ns()
-        told = read_deadline(self._run_dir)  # the keeper writes it when the deadline moves
+        keeper_deadline = read_deadline(self._run_dir)  # the keeper writes it when the deadline moves
         by_disk = self._settings.store.kind is StoreKind.SANLOCK  # which renews by itself: the keeper only watches
-        session, trouble = read_session(self._run_dir) if deadline is not None and not by_disk else (None, "")
-        runs = self.keeper_runs()
+        session, problem = read_session(self._run_dir) if deadline is not None and not by_disk else (None, "")
+        runs = self.is_keeper_running()
         if not runs:
-            trouble = "enforcer-keeper is not running"
+            problem = "enforcer-keeper is not running"
         return {
             **({} if runs else {"keeper_down": True}),
             "keeper": {
                 "alive": runs and (deadline is None or session is not None or (by_disk and boot_ns() < deadline)),
                 "deadline_in_s": round((deadline - boot_ns()) / 1e9, 1) if deadline else None,
-                "renewed_s_ago": round((boot_ns() - told.renewed_ns) / 1e9, 1) if told and deadline else None,
-                "detail": trouble,
+                "renewed_s_ago": round((boot_ns() - keeper_deadline.renewed_ns) / 1e9, 1)
+                if keeper_deadline and deadline
+                else None,
+                "detail": problem,
             },
-            "lost": report.lost(self._run_dir, self.worst_takeover_s()),
+            "lost": report.describe_session_loss(self._run_dir, self.worst_takeover_s()),
         }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The policy of the settings, and what the kernel's gate has to know of it."""
+"""Load the policy that the settings name, and configure the kernel's gate for it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.policy import parse
 from enforcer.policy.engine import kernel_fstypes
 from enforcer.policy.parse import PolicyErrors
-from enforcer.policy.rules import Policy, only_recording
+from enforcer.policy.rules import Policy, as_audit_only
 from enforcer.settings import Settings
 
 
@@ -22,19 +22,20 @@ def load_policy(settings: Settings, generation: int, *, audit_only: bool) -> Pol
     Raises BadConfiguration.
     """
     policy = parse.load(settings.paths.policy_dirs, generation=generation)
-    return only_recording(policy) if audit_only else policy
+    return as_audit_only(policy) if audit_only else policy
 
 
-def first_policy(settings: Settings, *, given: bool) -> tuple[Policy, Mapping[str, bytes] | PolicyErrors]:
-    """Read the policy for a start. Returns it with its files, or the last that loaded with the mistakes of the files.
+def load_first_policy(settings: Settings, *, given: bool) -> tuple[Policy, Mapping[str, bytes] | PolicyErrors]:
+    """Read the policy for a start.
 
-    ``given``: the command line names the policy, so no other may take its place. Raises PolicyErrors.
+    It returns the policy with its files, or else the last one that loaded, with the errors in the files. With
+    ``given``, the command line names the policy, so no other may take its place. Raises PolicyErrors.
     """
     contents, problems = parse.read(settings.paths.policy_dirs)
     try:
-        return parse.of_contents(contents, problems, generation=1), contents
+        return parse.from_contents(contents, problems, generation=1), contents
     except PolicyErrors as error:
-        if given or (last := last_policy.recall(settings)) is None:
+        if given or (last := last_policy.load(settings)) is None:
             raise
         return last, error
 
@@ -48,12 +49,12 @@ def nodev_types() -> set[str]:
     }
 
 
-def tell_fstypes(policy: Policy, tables: Tables) -> None:
-    """Which types of filesystem the gate passes, and which it asks about."""
+def configure_fstypes(policy: Policy, tables: Tables) -> None:
+    """Configure which filesystem types the gate passes, and which it asks about."""
     wanted = kernel_fstypes(policy, nodev_types())
     for name in tables.fstype_names() - set(wanted):
-        tables.fstype(name, None)
+        tables.set_fstype(name, None)
     for name, handling in wanted.items():
-        tables.fstype(name, abi.FsHandling(int(handling)))
+        tables.set_fstype(name, abi.FsHandling(int(handling)))
     asked = any(int(handling) != abi.FsHandling.PASS for handling in wanted.values())
     tables.configure(types_asked=int(asked), umounts_asked=int(bool(policy.index.umounts)))

@@ -10,7 +10,7 @@ import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from enforcer.daemon.contents.compared_disk import ComparedDisk, Peer, Record
+from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, PeerDisk
 from enforcer.daemon.contents.own_disks import OwnDisk, OwnDisks
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.disk_content import short_hash
@@ -20,19 +20,22 @@ from enforcer.storage.identity.names import is_node_only, node_name
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
-SELDOM_S = 30.0  # between two readings that may well be in vain
-MOST_DISKS = 64  # the store has little room for each node
-_MOST_WORLD_WIDE = 32
+REREAD_S = 30.0  # between two readings that may well be in vain
+MAX_DISKS = 64  # the store has little room for each node
+_MAX_WORLD_WIDE = 32
 _READ_S = 1.0  # then the round goes on beside the reading
 
 
-def word() -> str:
+def random_id() -> str:
     return os.urandom(6).hex()
 
 
 @dataclass(slots=True)
-class Tracked:
-    """``compared`` is None until a disk without an identity has been read, because only that finds its record."""
+class TrackedDisk:
+    """A disk with its comparison and the state of its last read.
+
+    ``compared`` is None until a disk without an identity has been read, because only that finds its record.
+    """
 
     own: OwnDisk
     compared: ComparedDisk | None = None
@@ -47,37 +50,40 @@ class Tracked:
     reading: asyncio.Task[None] | None = None
 
     @property
-    def told(self) -> ComparedDisk | None:
-        """Its comparison, if other nodes are to hear of it."""
+    def publishable(self) -> ComparedDisk | None:
+        """The disk's comparison, if it is to be published to other nodes."""
         disk = None if self.own.is_apart else self.compared
         return disk if disk and (disk.record.uuids or disk.record.name) else None
 
 
 class TrackedDisks:
-    """``records``: those of the file. ``all_private``: the disks that are there now count as private."""
+    """The compared disks of this node, and the records of absent ones.
 
-    def __init__(self, here: str, own: OwnDisks, records: Iterable[Record], *, all_private: bool) -> None:
+    ``records``: those of the file. ``all_private``: the disks that are there now count as private.
+    """
+
+    def __init__(self, here: str, own: OwnDisks, records: Iterable[DiskRecord], *, all_private: bool) -> None:
         self._here, self._own, self._all_private = here, own, all_private
         self._spare = [*records]  # of disks that are absent or unread
         self._left = set[str]()  # the ids of those that are private, and whose disks were here since the start
-        self._from_before = set[str]()  # the LUNs that count as private
-        self.all: dict[str, Tracked] = {}
-        self.without_room: list[OwnDisk] = []
+        self._presumed_private = set[str]()  # the LUNs that count as private
+        self.all: dict[str, TrackedDisk] = {}
+        self.over_limit: list[OwnDisk] = []
 
-    def records(self) -> list[Record]:
+    def records(self) -> list[DiskRecord]:
         present = [x.compared.record for x in self.all.values() if x.compared]
-        return [*(x for x in present if x.uuids or x.name or x.below_drbd), *self._spare[-MOST_DISKS:]]
+        return [*(x for x in present if x.uuids or x.name or x.below_drbd), *self._spare[-MAX_DISKS:]]
 
     @property
     def knows_all(self) -> bool:
-        """Tell whether each disk has found its record."""
+        """True if each disk has been matched with its record."""
         return all(each.compared for each in self.all.values())
 
-    def absent(self) -> list[Record]:
+    def absent(self) -> list[DiskRecord]:
         """List the private disks without an identity that are gone or unread."""
         return [each for each in self._spare if each.is_nameless_claim]
 
-    def unread_with_names(self) -> list[Record]:
+    def unread_with_names(self) -> list[DiskRecord]:
         """List the records with a content name that may be those of an unread disk."""
         return [] if self.knows_all else [each for each in self._spare if each.name and is_node_only(each.lun)]
 
@@ -88,71 +94,74 @@ class TrackedDisks:
         present = (each.compared.record for each in self.all.values() if each.compared)
         return {each.lun: each.name for each in (*last, *present) if each.name}
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Follow the disks that have come or gone."""
-        await self._own.look({x.lun for x in self.records() if x.name})
+        await self._own.refresh({x.lun for x in self.records() if x.name})
         own = sorted(self._own.all.values(), key=lambda x: (x.lun not in self.all, x.lun))
         wide, others = [x for x in own if x.world_wide], [x for x in own if not x.world_wide]
-        wanted = {x.lun: x for x in (*others, *wide[:_MOST_WORLD_WIDE])[:MOST_DISKS]}
-        self.without_room = others[MOST_DISKS:]
+        wanted = {x.lun: x for x in (*others, *wide[:_MAX_WORLD_WIDE])[:MAX_DISKS]}
+        self.over_limit = others[MAX_DISKS:]
         for lun, each in [*self.all.items()]:
             if lun not in wanted or wanted[lun].generation != each.own.generation:
                 self._drop(lun, is_left_out=lun in self._own.present and lun not in wanted)
         left_out = self._own.present - wanted.keys()
         self._spare = [x for x in self._spare if x.lun not in left_out or x.below_drbd or is_node_only(x.lun)]
         if self._all_private:
-            self._from_before, self._all_private = set(wanted), False
+            self._presumed_private, self._all_private = set(wanted), False
         for lun, disk in wanted.items():
-            each = self.all.setdefault(lun, Tracked(disk))
+            each = self.all.setdefault(lun, TrackedDisk(disk))
             each.is_due |= disk.is_apart != each.own.is_apart
             each.own = disk
             if each.compared is None and not is_node_only(lun):
-                self._begin(each, next((x for x in self._spare if x.lun == lun), None))
+                self._start_comparison(each, next((x for x in self._spare if x.lun == lun), None))
             if each.compared and disk.below_drbd:
-                each.compared.record = Record(each.compared.record.id, lun, disk.place, below_drbd=True)
+                each.compared.record = DiskRecord(each.compared.record.id, lun, disk.place, below_drbd=True)
 
     def end_absent_claims(self) -> None:
-        """Call it when the store has this node's entries. Of absent disks, only those of :meth:`absent` have one."""
+        """End the claims on absent disks that are no longer published.
+
+        Call it when the store has this node's entries. Of absent disks, only those of :meth:`absent` have one.
+        """
         if self.knows_all:
             self.end_claims([x for x in self._spare if x.claimed and not x.is_nameless_claim])
 
-    def end_claims(self, absent: Collection[Record]) -> None:
+    def end_claims(self, absent: Collection[DiskRecord]) -> None:
         """End these claims. The record of a disk that this daemon has seen leave ends too."""
         ended = {each.id for each in absent}
         kept = (x for x in self._spare if not (x.id in ended and x.id in self._left))
         self._spare = [replace(each, claimed=False) if each.id in ended else each for each in kept]
         self._left -= ended
 
-    def note_former(self, peer: Peer) -> None:
+    def note_former(self, peer: PeerDisk) -> None:
         """Note that a disk has left another node. If it has not come here yet, a spare record waits for it."""
 
-        def noted(record: Record) -> Record:
+        def noted(record: DiskRecord) -> DiskRecord:
             is_another = record.claimed or record.name or peer.content.disk in record.copies
             if is_another or record.uuids != peer.content.uuids:
                 return record
             return replace(record, former=tuple(sorted({*record.former, peer.node})))
 
         if all(each.uuids != peer.content.uuids for each in self.records()):
-            self._spare.append(Record(word(), node_name(peer.node, ""), uuids=peer.content.uuids))
+            self._spare.append(DiskRecord(random_id(), node_name(peer.node, ""), uuids=peer.content.uuids))
         spare = [*map(noted, self._spare)]
         hints = [x for x in spare if not (x.claimed or x.name or x.below_drbd)]  # they make room first
-        self._spare = [x for x in spare if x not in hints[: max(0, len(spare) - MOST_DISKS)]]
+        self._spare = [x for x in spare if x not in hints[: max(0, len(spare) - MAX_DISKS)]]
         for disk in filter(None, (each.compared for each in self.all.values())):
             disk.record = noted(disk.record)
 
-    def note_use(self, dev: DevNum) -> Tracked | None:
+    def note_use(self, dev: DevNum) -> TrackedDisk | None:
         """Note that this node may have written to a device, and return its disk."""
         found = next((each for each in self.all.values() if dev in each.own.devices), None)
         if found is not None:
             found.touched = True
         return found
 
-    def is_written(self, each: Tracked) -> bool:
-        """Tell whether a use here may have changed the disk since the last reading began."""
-        written = self._own.written(each.own)
+    def is_written(self, each: TrackedDisk) -> bool:
+        """Return True if a use here may have changed the disk since the last read began."""
+        written = self._own.sectors_written(each.own)
         return self._own.is_used(each.own) and (written is None or written != each.written)
 
-    async def read(self, due: Iterable[Tracked]) -> None:
+    async def read(self, due: Iterable[TrackedDisk]) -> None:
         """Begin to read these disks, and wait a moment for that."""
         begun = []
         for each in due:
@@ -162,10 +171,10 @@ class TrackedDisks:
         if begun:
             await asyncio.wait(begun, timeout=_READ_S)
 
-    async def _read(self, each: Tracked) -> None:
-        heard = each.compared.peers if each.compared else ()
+    async def _read(self, each: TrackedDisk) -> None:
+        peers = each.compared.peers if each.compared else ()
         touched, each.touched, each.is_due = each.touched or self._own.is_used(each.own), False, False
-        each.written = self._own.written(each.own)
+        each.written = self._own.sectors_written(each.own)
         try:
             found: Fingerprint | None = await self._own.read(each.own)
         except OSError as error:
@@ -178,23 +187,25 @@ class TrackedDisks:
         each.has_failed, each.read_s = found is None, boot_ns() / SECOND_NS
         if self.all.get(each.own.lun) is not each:
             return
-        disk = each.compared or self._begin(each, self._record_of(each, found))
+        disk = each.compared or self._start_comparison(each, self._record_of(each, found))
         each.is_read = True
         if found is None:
             return
         each.left_out, each.has_stack = found.left_out or disk.record.below_drbd, found.has_stack
         if each.left_out:
-            disk.record = Record(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
+            disk.record = DiskRecord(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
             return
         if each.own.is_apart and not disk.record.name:
             claimed = bool(found.uuids) and not each.own.has_enforced_part
             disk.record = replace(disk.record, uuids=found.uuids, claimed=claimed, contested=False)
             return
-        untouched = not (touched or each.touched or self._own.is_used(each.own) or each.own.lun in self._from_before)
-        self._from_before.discard(each.own.lun)
-        disk.read(found.uuids, found.digest, heard, untouched=untouched)
+        untouched = not (
+            touched or each.touched or self._own.is_used(each.own) or each.own.lun in self._presumed_private
+        )
+        self._presumed_private.discard(each.own.lun)
+        disk.add_reading(found.uuids, found.digest, peers, untouched=untouched)
 
-    def _record_of(self, each: Tracked, found: Fingerprint | None) -> Record | None:
+    def _record_of(self, each: TrackedDisk, found: Fingerprint | None) -> DiskRecord | None:
         """Find it by its UUIDs, or else by its place: another node may have formatted the disk."""
         uuids, place = found and found.uuids, each.own.place
         spare = (x for x in self._spare if is_node_only(x.lun) and (x.place == place or (uuids and x.uuids == uuids)))
@@ -202,21 +213,24 @@ class TrackedDisks:
         is_of_another = found and record and record.uuids != uuids and not (record.name or record.below_drbd)
         return None if is_of_another else record  # that disk may only have moved
 
-    def _begin(self, each: Tracked, record: Record | None) -> ComparedDisk:
+    def _start_comparison(self, each: TrackedDisk, record: DiskRecord | None) -> ComparedDisk:
         own = each.own
         self._spare = [other for other in self._spare if other is not record]
         if record and record.id in self._left:
             self._left.remove(record.id)
             record = _as_new(record) if record.copies else record
-        record = replace(record or Record(word(), own.lun), lun=own.lun, place=own.place)
+        record = replace(record or DiskRecord(random_id(), own.lun), lun=own.lun, place=own.place)
         hardware = "" if is_node_only(own.lun) else short_hash(own.lun)
-        each.compared = ComparedDisk(self._here, record, word, hardware=hardware, world_wide=own.world_wide)
+        each.compared = ComparedDisk(self._here, record, random_id, hardware=hardware, world_wide=own.world_wide)
         return each.compared
 
     def _drop(self, lun: str, *, is_left_out: bool) -> None:
-        """Only the claim on a disk of the boot may outlast its disk."""
+        """Stop tracking a disk.
+
+        Only the claim on a disk of the boot may outlast its disk.
+        """
         disk = self.all.pop(lun).compared
-        self._from_before.discard(lun)
+        self._presumed_private.discard(lun)
         if disk and (disk.record.below_drbd or (disk.record.name and not is_left_out)):
             self._spare.append(_as_new(disk.record))
         elif disk and disk.is_private and disk.record.lines and not is_left_out:
@@ -226,6 +240,9 @@ class TrackedDisks:
             self._spare.append(_as_new(disk.record))
 
 
-def _as_new(record: Record) -> Record:
-    """Whatever comes in the place of a disk that has left may be one of its copies."""
-    return replace(record, claimed=False, id=word(), copies=())
+def _as_new(record: DiskRecord) -> DiskRecord:
+    """Return the record with a new id and without its claim.
+
+    Whatever comes in the place of a disk that has left may be one of its copies.
+    """
+    return replace(record, claimed=False, id=random_id(), copies=())

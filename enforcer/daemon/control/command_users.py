@@ -29,23 +29,23 @@ _SUBJECTS = ("node", "volume", "to", "lun", "device")  # keys of requests
 
 
 @dataclass(slots=True)
-class _Command:
+class _RunningVerb:
     kinds: tuple[str, ...]
     login: Mapping[str, object]
     noted: bool = False
 
 
-_RUNNING = ContextVar[_Command | None]("command", default=None)
+_RUNNING = ContextVar[_RunningVerb | None]("command", default=None)
 
 
 @asynccontextmanager
-async def run_by(pid: int, request: Mapping[str, object], notice: Notice | None) -> AsyncIterator[None]:
+async def attribute_to_user(pid: int, request: Mapping[str, object], notice: Notice | None) -> AsyncIterator[None]:
     """Run a verb for a process. One that succeeds without a note of its own gets a note of the kind ``command``."""
     verb = str(request.get("verb"))
     if notice is None or verb not in _VERBS:
         yield
         return
-    command = _Command(_VERBS[verb], await asyncio.to_thread(processes_login.facts, pid))
+    command = _RunningVerb(_VERBS[verb], await asyncio.to_thread(processes_login.audit_fields, pid))
     before = _RUNNING.set(command)
     try:
         yield

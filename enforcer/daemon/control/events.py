@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What ``enforcer events`` tells: first what is in use now, then each event as it happens (docs/events.md).
+"""The stream of ``enforcer events``: first what is in use now, then each event as it happens.
 
-All methods run on the daemon's loop. So a subscriber gets what is in use at one moment and every event after it, and
-misses none in between. An event is made once, and never changed.
+See docs/events.md. All methods run on the daemon's loop. So a subscriber gets what is in use at one moment and every
+event after it, and misses none in between. An event is made once, and never changed.
 
-Nobody waits for a subscriber. The events that one has not taken yet are kept for it, up to ``MOST_WAITING``. Then it is
-told that it is too slow, and let go.
+Nothing waits for a subscriber. The events that one has not read yet are queued for it, up to ``MAX_WAITING``. Then it
+is notified that it is too slow, and disconnected.
 """
 
 from __future__ import annotations
@@ -21,74 +21,79 @@ from enforcer.audit.record import stamp
 from enforcer.model.events import LIVE, TOO_SLOW
 
 SCHEMA = 1
-MOST_WAITING = 1000
+MAX_WAITING = 1000
 Event = Mapping[str, object]
 Send = Callable[[Event], Awaitable[None]]
 P = ParamSpec("P")
 
 
-def to_all(*listeners: Callable[P, None]) -> Callable[P, None]:
-    """One listener in the place of several. They hear one after the other."""
+def fan_out(*listeners: Callable[P, None]) -> Callable[P, None]:
+    """Combine several listeners into one, which calls them in order."""
 
-    def hear(*args: P.args, **kwargs: P.kwargs) -> None:
+    def call_all(*args: P.args, **kwargs: P.kwargs) -> None:
         for listener in listeners:
             listener(*args, **kwargs)
 
-    return hear
+    return call_all
 
 
 @dataclass(frozen=True, slots=True)
-class _Happened:
-    """An event as it is kept. Most of them are never asked for, so the rest is done for who reads it."""
+class _StoredEvent:
+    """A stored event. Most are never requested, so each is formatted only when it is read."""
 
     event: str
     at: float  # time.time()
     facts: Event
 
-    def told(self, node: str, *, now: bool = False) -> Event:
-        """As a subscriber gets it."""
+    def render(self, node: str, *, now: bool = False) -> Event:
+        """Format the event as a subscriber gets it."""
         at = stamp(datetime.fromtimestamp(self.at, UTC))
         head = {"schema": SCHEMA, "event": self.event, "time": at, "node": node, "now": now}
         return {**head, **{name: fact for name, fact in self.facts.items() if name not in head}}
 
 
-class News:
-    """Knows what is in use, and tells whoever wants to know. ``node``: this node's name."""
+class EventPublisher:
+    """Tracks what is in use, and sends events to subscribers. ``node`` is this node's name."""
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._now: dict[tuple[str, str], _Happened] = {}
-        self._waiting: list[asyncio.Queue[_Happened | None]] = []
+        self._active: dict[tuple[str, str], _StoredEvent] = {}
+        self._queues: list[asyncio.Queue[_StoredEvent | None]] = []
 
-    def begins(self, event: str, what: str, facts: Event) -> None:
-        """From now on it is in use. The same ``what`` once more: its facts have changed."""
-        self._now[event, what] = self._tell(event, facts)
+    def emit_begin(self, event: str, key: str, facts: Event) -> None:
+        """Emit that something is in use from now on.
 
-    def ends(self, began: str, what: str, event: str, **more: object) -> None:
-        """What ``began`` by that event is over. Nothing is told of what never began."""
-        before = self._now.pop((began, what), None)
+        The same ``key`` once more means that its facts have changed.
+        """
+        self._active[event, key] = self._broadcast(event, facts)
+
+    def emit_end(self, began: str, key: str, event: str, **more: object) -> None:
+        """Emit the end of what began with the event ``began``. Nothing is emitted if it never began."""
+        before = self._active.pop((began, key), None)
         if before is not None:
-            self._tell(event, {**before.facts, **more})
+            self._broadcast(event, {**before.facts, **more})
 
-    def happens(self, event: str, facts: Event) -> None:
-        """Something that has no end."""
-        self._tell(event, facts)
+    def emit(self, event: str, facts: Event) -> None:
+        """Emit an event that has no end."""
+        self._broadcast(event, facts)
 
-    def subscribers(self) -> int:
-        """How many listen now."""
-        return len(self._waiting)
+    def subscriber_count(self) -> int:
+        """Return the number of subscribers."""
+        return len(self._queues)
 
     async def stream(self, request: Event, send: Send, gone: asyncio.Future[bytes]) -> None:
-        """Serve one subscriber until it is ``gone``. With ``now`` in its request, tell only what is in use.
+        """Serve one subscriber until it is ``gone``.
+
+        With ``now`` in its request, send only what is in use.
 
         Raises what ``send`` raises.
         """
-        now, queue = tuple(self._now.values()), asyncio.Queue[_Happened | None](MOST_WAITING)
-        self._waiting.append(queue)
+        now, queue = tuple(self._active.values()), asyncio.Queue[_StoredEvent | None](MAX_WAITING)
+        self._queues.append(queue)
         try:
             for event in now:
-                await send(event.told(self._node, now=True))
-            await send(self._made(LIVE))
+                await send(event.render(self._node, now=True))
+            await send(self._marker_event(LIVE))
             while request.get("now") is not True:
                 following = asyncio.ensure_future(queue.get())
                 both: set[asyncio.Future[Any]] = {following, gone}
@@ -96,26 +101,26 @@ class News:
                 if not following.done():
                     following.cancel()
                     return
-                told = following.result()
-                if told is None:
-                    await send(self._made(TOO_SLOW))
+                stored = following.result()
+                if stored is None:
+                    await send(self._marker_event(TOO_SLOW))
                     return
-                await send(told.told(self._node))
+                await send(stored.render(self._node))
         finally:
-            if queue in self._waiting:
-                self._waiting.remove(queue)
+            if queue in self._queues:
+                self._queues.remove(queue)
 
-    def _tell(self, event: str, facts: Event) -> _Happened:
-        happened = _Happened(event, time.time(), facts)
-        for queue in tuple(self._waiting):
+    def _broadcast(self, event: str, facts: Event) -> _StoredEvent:
+        stored = _StoredEvent(event, time.time(), facts)
+        for queue in tuple(self._queues):
             if queue.full():
-                self._waiting.remove(queue)
+                self._queues.remove(queue)
                 while not queue.empty():
                     queue.get_nowait()
                 queue.put_nowait(None)
             else:
-                queue.put_nowait(happened)
-        return happened
+                queue.put_nowait(stored)
+        return stored
 
-    def _made(self, event: str) -> Event:
-        return _Happened(event, time.time(), {}).told(self._node)
+    def _marker_event(self, event: str) -> Event:
+        return _StoredEvent(event, time.time(), {}).render(self._node)

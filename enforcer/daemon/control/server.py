@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The control socket: one JSON object a line, one reply to one request.
 
-Whoever may connect may read. What has an effect is done only for root of the initial user namespace, which the
-kernel tells us of the peer (SO_PEERCRED, socket(7)); what the request says of itself counts for nothing.
+Any client that may connect may read. Verbs with an effect are only for root of the initial user namespace, as the
+kernel reports it (SO_PEERCRED, socket(7)); what a request claims about itself is ignored.
 
-Members of the group cannot keep root out: only they are counted, and only they wait for one another. Whoever does not
-take what was written for him is let go, with everything that was kept for him.
+Members of the group cannot lock root out: only they are counted, and only they wait for one another. A client that does
+not read its reply is disconnected, and everything kept for it is freed.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from pathlib import Path
 
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
-from enforcer.daemon.base.portions import PORTION, in_portions
-from enforcer.daemon.control.command_users import Notice, run_by
-from enforcer.daemon.control.events import News
+from enforcer.daemon.base.portions import BATCH_SIZE, in_batches
+from enforcer.daemon.control.command_users import Notice, attribute_to_user
+from enforcer.daemon.control.events import EventPublisher
 from enforcer.linux.files import reserve
 from enforcer.util.errors import EnforcerError, PermissionRefused, UsageError
 from enforcer.util.escape import to_json
@@ -35,26 +35,26 @@ log = logging.getLogger(__name__)
 Answer = dict[str, object]
 Verb = Callable[[Mapping[str, object]], Awaitable[Answer]]
 PROTOCOL = 1  # grows when a request is understood in another way; a daemon without ``hello`` is older
-MOST_BYTES = 65536  # of a request
-MOST_LEVELS = 8  # of lists and objects inside one another
-MOST_PEERS = 64  # but for root
-MOST_ANSWERS = 8  # that are made or fetched at once, but for root
-ASK_S = 30.0  # for a peer to send its request
-TAKE_S = 10.0  # for a peer to take an answer or a record
+MAX_BYTES = 65536  # of a request
+MAX_LEVELS = 8  # of lists and objects inside one another
+MAX_PEERS = 64  # but for root
+MAX_ANSWERS = 8  # that are made or fetched at once, but for root
+REQUEST_TIMEOUT_S = 30.0  # for a peer to send its request
+SEND_TIMEOUT_S = 10.0  # for a peer to take an answer or a record
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
-    """Whoever asks. ``gone`` is done when he has closed the connection, or said more than he should."""
+class ControlPeer:
+    """A connected client. ``gone`` is done when it has closed the connection or sent extra data."""
 
     connection: socket.socket
     gone: asyncio.Future[bytes]
 
 
-PeerVerb = Callable[[Mapping[str, object], Peer], Awaitable[Answer]]
+PeerVerb = Callable[[Mapping[str, object], ControlPeer], Awaitable[Answer]]
 
 
-class Control:
+class ControlServer:
     """Serves verbs. ``reading`` verbs are for every peer, ``acting`` ones for root alone."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Control:
         acting: Mapping[str, Verb],
         audit: AuditLog,
         group: int | None,
-        news: News | None,
+        news: EventPublisher | None,
         for_peer: Mapping[str, PeerVerb],
         notice: Notice | None,
     ) -> None:
@@ -76,14 +76,14 @@ class Control:
         self._news = news
         self._server: asyncio.Server | None = None
         self._peers = 0
-        self._answers = asyncio.Semaphore(MOST_ANSWERS)
+        self._answers = asyncio.Semaphore(MAX_ANSWERS)
 
     async def start(self) -> None:
-        """Listen. Raises OSError."""
+        """Listen on the socket. Raises OSError."""
         reserve.touch(self._path)  # so that an inode is free for the socket, also on a full filesystem
         self._path.unlink()
         try:
-            self._server = await asyncio.start_unix_server(self._serve, str(self._path), limit=MOST_BYTES)
+            self._server = await asyncio.start_unix_server(self._serve, str(self._path), limit=MAX_BYTES)
         except OSError as error:  # bind(2) names no file
             raise OSError(error.errno, error.strerror or str(error), str(self._path)) from None
         if self._group is not None:
@@ -102,25 +102,28 @@ class Control:
         self._peers += counted
         writer.transport.set_write_buffer_limits(0)  # drain() waits until the peer has taken everything
         try:
-            if counted and self._peers > MOST_PEERS:
-                await _send(writer, _refused(EnforcerError("too many clients at once", hint="try again")))
+            if counted and self._peers > MAX_PEERS:
+                await _send(writer, _error_reply(EnforcerError("too many clients at once", hint="try again")))
             else:
-                await self._talk(reader, writer, uid)
+                await self._handle_request(reader, writer, uid)
         except (TimeoutError, ConnectionError):
             writer.transport.abort()  # what was not taken goes, too
         finally:
             self._peers -= counted
             writer.close()
 
-    async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int) -> None:
-        """Raises TimeoutError if the peer does not take the answer, and ConnectionError."""
+    async def _handle_request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int) -> None:
+        """Read one request and answer it.
+
+        Raises TimeoutError if the peer does not read the answer, and ConnectionError.
+        """
         try:
-            async with asyncio.timeout(ASK_S):
-                request = _parsed(await reader.readline())
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                request = _parse_request(await reader.readline())
         except (TimeoutError, ValueError, RecursionError):
-            most = f"at most {MOST_BYTES >> 10} KiB long, at most {MOST_LEVELS} lists or objects inside one another"
-            hint = f"one JSON object on one line, {most}"
-            await _send(writer, _refused(UsageError("the request is not understood", hint=hint)))
+            limits = f"at most {MAX_BYTES >> 10} KiB long, at most {MAX_LEVELS} lists or objects inside one another"
+            hint = f"one JSON object on one line, {limits}"
+            await _send(writer, _error_reply(UsageError("the request is not understood", hint=hint)))
             return
         verb = str(request.get("verb"))
         if verb == "follow":
@@ -136,15 +139,15 @@ class Control:
         async with self._answers if uid else contextlib.nullcontext():
             try:
                 if verb in self.for_peer:
-                    data = await self._run_for(reader, writer, request, uid)
+                    data = await self._run_peer_verb(reader, writer, request, uid)
                 else:
                     data = await self._run(verb, request, uid, _credentials(writer)[0])
                 reply: Answer = {"ok": True, "data": data}
             except EnforcerError as error:
-                reply = _refused(error)
+                reply = _error_reply(error)
             except Exception:
                 log.exception("the verb %r failed", verb)
-                reply = _refused(EnforcerError("an internal error", hint="journalctl -u enforcerd -n 50"))
+                reply = _error_reply(EnforcerError("an internal error", hint="journalctl -u enforcerd -n 50"))
             await _send(writer, reply)
 
     async def _run(self, verb: str, request: Mapping[str, object], uid: int, pid: int) -> Answer:
@@ -152,23 +155,23 @@ class Control:
             return await self._reading[verb](request)
         if verb not in self._acting:
             raise UsageError(f"unknown verb {verb!r}", hint="are enforcer and enforcerd of the same version?")
-        _only_root(uid)
-        async with run_by(pid, request, self._notice):
+        _require_root(uid)
+        async with attribute_to_user(pid, request, self._notice):
             return await self._acting[verb](request)
 
-    async def _run_for(
+    async def _run_peer_verb(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: Mapping[str, object], uid: int
     ) -> Answer:
-        _only_root(uid)
+        _require_root(uid)
         gone = asyncio.ensure_future(reader.read(1))
         try:
-            peer = Peer(writer.get_extra_info("socket"), gone)
+            peer = ControlPeer(writer.get_extra_info("socket"), gone)
             return await self.for_peer[str(request.get("verb"))](request, peer)
         finally:
             gone.cancel()
 
     async def _hello(self, _request: Mapping[str, object]) -> Answer:
-        """What this daemon understands."""
+        """Return the protocol, version and verbs of this daemon."""
         streams = {"follow", "events"} if self._news is not None else {"follow"}
         return {
             "protocol": PROTOCOL,
@@ -190,7 +193,7 @@ class Control:
         def hand_over(record: Mapping[str, object]) -> None:
             loop.call_soon_threadsafe(put, record)
 
-        end = self._audit.subscribe(hand_over)
+        unsubscribe = self._audit.subscribe(hand_over)
         gone = asyncio.ensure_future(reader.read(1))
         try:
             while not gone.done() and not full.is_set():
@@ -201,47 +204,51 @@ class Control:
                     break
                 await _send(writer, following.result())
         finally:
-            end()
+            unsubscribe()
             gone.cancel()
 
 
-def _only_root(uid: int) -> None:
-    """Raises PermissionRefused."""
+def _require_root(uid: int) -> None:
+    """Raise PermissionRefused unless the uid is root's."""
     if uid != 0:
         raise PermissionRefused("only root may do that", hint="run it as root")
 
 
 async def _send(writer: asyncio.StreamWriter, answer: Mapping[str, object]) -> None:
-    """Raises TimeoutError if the peer does not take it, and ConnectionError."""
-    writer.write((await _json(answer)).encode() + b"\n")
-    async with asyncio.timeout(TAKE_S):
+    """Send one reply. Raises TimeoutError if the peer does not read it, and ConnectionError."""
+    writer.write((await _encode_json(answer)).encode() + b"\n")
+    async with asyncio.timeout(SEND_TIMEOUT_S):
         await writer.drain()
 
 
-async def _json(value: object, levels: int = 2) -> str:
-    """As ``to_json``. The long lists of a reply's data are written in portions, so that the gate does not wait."""
-    if isinstance(value, list) and len(value) > PORTION:
-        return "[" + ",".join([to_json(item) async for item in in_portions(value)]) + "]"
+async def _encode_json(value: object, levels: int = 2) -> str:
+    """Encode like ``to_json``, but long lists of a reply's data in portions, so the gate does not wait."""
+    if isinstance(value, list) and len(value) > BATCH_SIZE:
+        return "[" + ",".join([to_json(item) async for item in in_batches(value)]) + "]"
     if levels and isinstance(value, dict) and (levels == 1 or "data" in value):
-        return "{" + ",".join([f"{to_json(key)}:{await _json(item, levels - 1)}" for key, item in value.items()]) + "}"
+        return (
+            "{"
+            + ",".join([f"{to_json(key)}:{await _encode_json(item, levels - 1)}" for key, item in value.items()])
+            + "}"
+        )
     return to_json(value)
 
 
-def _refused(error: EnforcerError) -> Answer:
+def _error_reply(error: EnforcerError) -> Answer:
     return {"ok": False, "error": str(error), "hint": error.hint, "exit": int(error.exit_code)}
 
 
-def _parsed(line: bytes) -> dict[str, object]:
-    """Raises ValueError, RecursionError."""
+def _parse_request(line: bytes) -> dict[str, object]:
+    """Parse one request line. Raises ValueError, RecursionError."""
     value = json.loads(line)
-    if not isinstance(value, dict) or _levels(value) > MOST_LEVELS:
+    if not isinstance(value, dict) or _nesting_depth(value) > MAX_LEVELS:
         raise ValueError("no object, or one that is nested too deep")
     return value
 
 
-def _levels(value: object) -> int:
+def _nesting_depth(value: object) -> int:
     inside = value.values() if isinstance(value, dict) else value if isinstance(value, list) else None
-    return 0 if inside is None else 1 + max(map(_levels, inside), default=0)
+    return 0 if inside is None else 1 + max(map(_nesting_depth, inside), default=0)
 
 
 def _uid(writer: asyncio.StreamWriter) -> int:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Judges devices by the policy, and writes their entries in the guard table.
+"""Classify devices by the policy, and write their entries in the guard table.
 
-A device is judged after each look at it, and again whenever the policy changes, or what is known of other nodes.
-Judging reads no file, except for a dead map. Many devices are judged in portions.
+A device is classified after each scan of it, and again whenever the policy changes, or what is known of other nodes.
+Classifying reads no file, except for a dead map. Many devices are classified in portions.
 """
 
 from __future__ import annotations
@@ -11,38 +11,38 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.device_uses import DeviceUses
 from enforcer.daemon.devices.guard.guard_table import GuardTable
-from enforcer.daemon.devices.known import Known, widened
+from enforcer.daemon.devices.known import KnownDevice, widened
 from enforcer.daemon.devices.peers.other_names import OtherNames
 from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.kernel.abi import GuardFlag
 from enforcer.model.disks.disk_content import is_content_name
 from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
-from enforcer.model.disks.volumes import lies_on_volumes
-from enforcer.policy.checks.loops import against_loops
-from enforcer.policy.engine import guards
+from enforcer.model.disks.volumes import has_volume_extents
+from enforcer.policy.checks.loops import loop_refusal_mode
+from enforcer.policy.engine import decide_guard
 from enforcer.policy.rules import Implicit, RuleMode
 from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.usage.scan import Usage
 
-_LOOPS = {
+_LOOP_FLAGS = {
     RuleMode.OFF: GuardFlag(0),
     RuleMode.AUDIT: GuardFlag.LOOP,
     RuleMode.ENFORCE: GuardFlag.LOOP | GuardFlag.LOOP_REFUSE,
 }
 
 
-def _still_attached(now: Device, before: Device) -> frozenset[str]:
-    """The transports of a device in use. Those of disks that have gone are known from before."""
+def _merged_transports(now: Device, before: Device) -> frozenset[str]:
+    """Return the transports of a device in use, including those of disks that have gone."""
     if not before.all_transports:
         return now.all_transports
     return before.all_transports | (now.all_transports - {UNKNOWN_TRANSPORT})
 
 
-def _has_name(resource: ResourceId) -> bool:
+def _has_shared_name(resource: ResourceId) -> bool:
     return not is_node_only(resource.lun)
 
 
@@ -58,7 +58,7 @@ class Classifier:
         uses: DeviceUses,
         dead: Container[DevNum],
     ) -> None:
-        """``dead``: the maps whose leases have gone with their disks."""
+        """Set up the classifier. ``dead`` has the maps whose leases have gone with their disks."""
         self._dead = dead
         self._catalogue = catalogue
         self._table = table
@@ -68,9 +68,9 @@ class Classifier:
         self._gone: set[DevNum] = set()  # not in sysfs any more, but still open
         self._loading: set[DevNum] = set()  # maps that are given another table
         self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
-        self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+        self._expected: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
         self._is_paused = False
-        uses.older.listeners.append(self._follow_use)
+        uses.older.listeners.append(self._on_use_changed)
 
     def pause_writing(self) -> None:
         """Leave the entries as they are, while the verdicts still lack facts."""
@@ -80,7 +80,7 @@ class Classifier:
         """Write the entry of each device, if that was paused."""
         if self._is_paused:
             self._is_paused = False
-            async for dev in in_portions(self._catalogue.known):
+            async for dev in in_batches(self._catalogue.known):
                 if known := self._catalogue.known.get(dev):
                     self.write(known)
 
@@ -89,51 +89,58 @@ class Classifier:
         """The devices that have left sysfs, and are still open."""
         return frozenset(self._gone)
 
-    def classify(self, dev: DevNum, found: Device) -> Known:
-        """Judge a device that was just looked at, and write its entry."""
+    def classify(self, dev: DevNum, found: Device) -> KnownDevice:
+        """Classify a device that was just scanned, and write its entry."""
         self._gone.discard(dev)
         self._loading.discard(dev)
-        return self._judge(dev, found)
+        return self._classify(dev, found)
 
-    async def judge_again(self, devices: Iterable[DevNum] | None = None) -> None:
-        """The policy has changed, or what is known of other nodes. ``devices``: None for all."""
-        async for dev in in_portions(self._catalogue.known if devices is None else devices):
-            self.judge_anew(dev)
+    async def reclassify(self, devices: Iterable[DevNum] | None = None) -> None:
+        """Reclassify devices after a change of the policy, or of what is known of other nodes.
 
-    def keep_uncompared_closed(self) -> bool:
-        """Let the disks without an identity wait that a new policy would open. Their rules kept them from comparison.
+        ``devices`` is None for all.
+        """
+        async for dev in in_batches(self._catalogue.known if devices is None else devices):
+            self.reclassify_one(dev)
 
-        Call it before any device is judged by that policy. Returns False if no disk waits.
+    def block_uncompared(self) -> bool:
+        """Block the unidentified disks that a new policy would unguard, until they are compared.
+
+        Their rules kept them from comparison. Call it before any device is classified by that policy. Returns False if
+        no disk waits.
         """
         for known in self._catalogue.known.values():
             was_closed = known.guarding.enforced_by and any(is_node_only(r.lun) for r in known.device.resources)
-            if was_closed and not guards(self._policy.now, known.device, known.facts).guarded:
-                self._other_nodes.compare_anew(known.device)
-        return bool(self._other_nodes.unnoticed)
+            if was_closed and not decide_guard(self._policy.now, known.device, known.facts).guarded:
+                self._other_nodes.request_comparison(known.device)
+        return bool(self._other_nodes.awaiting_comparison)
 
-    def judge_anew(self, dev: DevNum) -> None:
-        """Judge one device again as it was last found, or forget it if it is gone and closed."""
+    def reclassify_one(self, dev: DevNum) -> None:
+        """Reclassify one device as it was last scanned, or forget it if it is gone and closed."""
         known = self._catalogue.known.get(dev)
         if dev in self._gone and not self._uses.in_use(dev):
             self.forget(dev)  # its last use has ended
         elif known is not None:
-            self._judge(dev, known.found or known.own)
+            self._classify(dev, known.scanned or known.own)
 
     def forget_former_disks(self, dev: DevNum) -> None:
-        """Judge a device by its last look alone. Its use has not reached the disks of a table that was never live."""
-        known = self._catalogue.known.get(dev)
-        if known is not None and known.found is not None and not known.found.problem and dev not in self._gone:
-            self._judge(dev, known.found, afresh=True)
+        """Reclassify a device by its last scan alone.
 
-    def _judge(self, dev: DevNum, found: Device, *, afresh: bool = False) -> Known:
-        before = None if afresh else self._catalogue.known.get(dev)
-        known = self.as_dead(found) if dev in self._dead else self._as_alive(dev, found, before)
+        Its use has not reached the disks of a table that was never live.
+        """
+        known = self._catalogue.known.get(dev)
+        if known is not None and known.scanned is not None and not known.scanned.problem and dev not in self._gone:
+            self._classify(dev, known.scanned, ignore_previous=True)
+
+    def _classify(self, dev: DevNum, found: Device, *, ignore_previous: bool = False) -> KnownDevice:
+        before = None if ignore_previous else self._catalogue.known.get(dev)
+        known = self.classify_dead(found) if dev in self._dead else self._classify_alive(dev, found, before)
         self._catalogue.remember(known)
         self.write(known)
         return known
 
-    def as_dead(self, found: Device) -> Known:
-        """Judge a map as one that lies on no LUN, and that nothing new may use. Nothing is written."""
+    def classify_dead(self, found: Device) -> KnownDevice:
+        """Classify a map as one that lies on no LUN, and that nothing new may use. Nothing is written."""
         device = Device(
             found.dev,
             found.name,
@@ -143,32 +150,34 @@ class Classifier:
             found.size_bytes,
             problem="its disks were deleted, and their leases have been released",
         )
-        device = self._uses.with_note(device)
+        device = self._uses.with_recorded_use(device)
         facts = self._other_nodes.facts(device, device.problem)
-        return Known(device, guards(self._policy.now, device, facts), facts, found=found, dead=True)
+        return KnownDevice(device, decide_guard(self._policy.now, device, facts), facts, scanned=found, dead=True)
 
-    def _as_alive(self, dev: DevNum, found: Device, before: Known | None) -> Known:
-        device = self._uses.with_note(found)
-        moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
+    def _classify_alive(self, dev: DevNum, found: Device, before: KnownDevice | None) -> KnownDevice:
+        device = self._uses.with_recorded_use(found)
+        moved = has_volume_extents(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
         if before is not None and self._uses.in_use(dev) and not moved:
             # what is used of it now was taken before it lost its paths
             resources = tuple(sorted({*device.resources, *before.own.resources}))
-            if any(is_content_name(r.lun) for r in before.own.resources) and not any(map(_has_name, device.resources)):
+            if any(is_content_name(r.lun) for r in before.own.resources) and not any(
+                map(_has_shared_name, device.resources)
+            ):
                 resources = before.own.resources  # it has turned out to be a copy, and its lease still covers the use
             extents = tuple(sorted(dict((*before.device.extents, *device.extents)).items()))
             aliases = device.aliases or before.device.aliases
             unknown = device.lun_unknown and before.device.lun_unknown
             device = replace(device, resources=resources, aliases=aliases, extents=extents, lun_unknown=unknown)
-            device = replace(device, transports=_still_attached(device, before.device))
-        device = widened(device, self._coming.get(dev, {}).values())
-        also = self._other_nodes.names.also_taken(device, self._table.grips)
+            device = replace(device, transports=_merged_transports(device, before.device))
+        device = widened(device, self._expected.get(dev, {}).values())
+        also = self._other_nodes.names.alias_resources(device, self._table.leases)
         device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
         facts = self._other_nodes.facts(device, device.problem)
         policy = self._policy.now
-        loops = _LOOPS[against_loops(policy, device)]
-        return Known(device, guards(policy, device, facts), facts, also, loops, found)
+        loops = _LOOP_FLAGS[loop_refusal_mode(policy, device)]
+        return KnownDevice(device, decide_guard(policy, device, facts), facts, also, loops, found)
 
-    def write(self, known: Known) -> None:
+    def write(self, known: KnownDevice) -> None:
         """Write the entry of a device, unless it is gone or gets another table."""
         dev = known.device.dev
         if self._is_paused:
@@ -183,91 +192,99 @@ class Classifier:
     async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
         """Learn what the other nodes publish, and guard a LUN that turns out to be multi-attached.
 
-        Returns True if what they see has changed, or what a device lies on.
-
-        ``others``: what they call the disks; None if that is as before. Both are heard at once, because a node that is
-        upgraded goes from the one to the other.
+        Returns True if what they see has changed, or what a device lies on. ``others`` has their names for the disks;
+        None if those are unchanged. Both arrive in one call, because a node that is upgraded goes from the one to the
+        other.
         """
         nodes = self._other_nodes
-        before = None if nodes.seen_unknown() else nodes.seen()
+        before = None if nodes.is_visibility_unknown() else nodes.nodes_by_lun()
         others = others or nodes.names
         if (seen, others) == (before, nodes.names):
             return False
         renamed = others != nodes.names
         resources = {dev: known.device.resources for dev, known in self._catalogue.known.items()}
-        nodes.learn(seen, others)
+        nodes.update(seen, others)
         if renamed or before is None:
-            await self.judge_again()
+            await self.reclassify()
         else:
             luns = {lun for lun in seen.keys() | before.keys() if seen.get(lun) != before.get(lun)}
-            await self.judge_again(dict.fromkeys(dev for lun in luns for dev in self._catalogue.numbers_on(lun)))
+            await self.reclassify(dict.fromkeys(dev for lun in luns for dev in self._catalogue.numbers_on(lun)))
         return seen != before or any(
             dev in resources and known.device.resources != resources[dev]
             for dev, known in self._catalogue.known.items()
         )
 
-    def note_use(self, dev: DevNum, used: Usage) -> None:
+    def record_use(self, dev: DevNum, used: Usage) -> None:
         """Remember a use that began before enforcement did, or that it ended if ``used`` is empty."""
-        self._uses.note(dev, used)
-        self._follow_use(dev)
+        self._uses.record_use(dev, used)
+        self._on_use_changed(dev)
 
-    def _follow_use(self, dev: DevNum) -> None:
+    def _on_use_changed(self, dev: DevNum) -> None:
         known = self._catalogue.known.get(dev)
         if known is not None and not self._uses.is_current(known.device):
-            self.judge_anew(dev)
+            self.reclassify_one(dev)
 
-    def expect(self, request: int, coming: Device) -> None:
-        """A map may get a table that makes it so. Until :meth:`arrived`, it needs the leases for both."""
-        self._coming.setdefault(coming.dev, {})[request] = coming
-        self.judge_anew(coming.dev)
+    def expect_map(self, request: int, expected: Device) -> None:
+        """Register the device that a map may become with a new table.
 
-    def stays_unguarded(self, coming: Device) -> bool:
-        """True if a map is not guarded, and would not be with a table that makes it so."""
-        known = self._catalogue.known.get(coming.dev)
+        Until :meth:`end_expectation`, the map needs the leases for both tables.
+        """
+        self._expected.setdefault(expected.dev, {})[request] = expected
+        self.reclassify_one(expected.dev)
+
+    def stays_unguarded(self, expected: Device) -> bool:
+        """True if a map is unguarded, and would stay so as the expected device."""
+        known = self._catalogue.known.get(expected.dev)
         if known is None or known.guarding.guarded:
             return False
-        device = widened(known.device, [coming])
-        return not guards(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
+        device = widened(known.device, [expected])
+        return not decide_guard(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
 
-    def can_wait(self, coming: Device) -> bool:
-        """True if a new device is guarded without an entry as it would be with one: nothing passes without asking."""
+    def can_defer_entry(self, expected: Device) -> bool:
+        """True if a new device is guarded without an entry as it would be with one.
+
+        Nothing passes without asking in either case.
+        """
         policy = self._policy.now
-        if policy.defaults.unknown is Implicit.PERMIT or self._table.covering(coming):
+        if policy.defaults.unknown is Implicit.PERMIT or self._table.covering_leases(expected):
             return False
-        guarding = guards(policy, coming, self._other_nodes.facts(coming, coming.problem))
-        return guarding.guarded and not guarding.audit and against_loops(policy, coming) is RuleMode.OFF
+        guarding = decide_guard(policy, expected, self._other_nodes.facts(expected, expected.problem))
+        return guarding.guarded and not guarding.audit and loop_refusal_mode(policy, expected) is RuleMode.OFF
 
-    def arrived(self, request: int, dev: DevNum) -> None:
-        """The map was looked at after the kernel had taken that table, or after its caller had ended."""
-        if self._coming.get(dev, {}).pop(request, None) is not None:
-            self.judge_anew(dev)
+    def end_expectation(self, request: int, dev: DevNum) -> None:
+        """Drop the expectation of a request.
 
-    def begin_loading(self, dev: DevNum) -> None:
+        The map was scanned after the kernel had taken that table, or after its caller had ended.
+        """
+        if self._expected.get(dev, {}).pop(request, None) is not None:
+            self.reclassify_one(dev)
+
+    def start_loading(self, dev: DevNum) -> None:
         """Delete the entry of a map that gets another table. It has none until it is classified again."""
         self._loading.add(dev)
         self._table.delete(dev)
 
     def is_loading(self, dev: DevNum) -> bool:
-        """True from :meth:`begin_loading` until the map is classified again."""
+        """True from :meth:`start_loading` until the map is classified again."""
         return dev in self._loading
 
     def forget(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs. As long as something still has it open, its uses go on to count."""
-        self._uses.note(dev, Usage())
+        self._uses.record_use(dev, Usage())
         if self._uses.in_use(dev):
             self._gone.add(dev)
             self._table.delete(dev)
-            self._follow_use(dev)
+            self._on_use_changed(dev)
         else:
             self.drop(dev)
 
     def drop(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs, whatever still has it open."""
-        self._uses.note(dev, Usage())
+        self._uses.record_use(dev, Usage())
         if (known := self._catalogue.known.get(dev)) and not known.device.below:
-            self._other_nodes.compare_anew(known.device)  # the next disk may get its kernel name
+            self._other_nodes.request_comparison(known.device)  # the next disk may get its kernel name
         self._catalogue.drop(dev)
-        self._coming.pop(dev, None)
+        self._expected.pop(dev, None)
         self.withheld.pop(dev, None)
         self._gone.discard(dev)
         self._loading.discard(dev)

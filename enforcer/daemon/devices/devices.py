@@ -59,13 +59,13 @@ class Devices:
         self.run_dir = run_dir
         self.dead_maps = DeadMaps(run_dir and run_dir / "dead-maps", lambda dev: identities.generation(dev))
         self.classifier = Classifier(self.catalogue, self.table, policy, self.other_nodes, self.uses, self.dead_maps)
-        swap = GuardedSwap(self.table.guards, run_dir)
+        swap = GuardedSwap(self.table.is_guarded, run_dir)
         self.scanner = Scanner(self.catalogue, self.classifier, tables, identities, system, swap)
         self.entries = LeaseEntries(self.catalogue, self.classifier, self.table, self.other_nodes)
 
     @property
     def content_names(self) -> Mapping[str, str]:
-        """The names that disks have by their content, by those of their hardware. A change shows at the next look."""
+        """The content names of disks, by their hardware names. A change takes effect at the next scan."""
         return self._identities.names.by_content
 
     @content_names.setter

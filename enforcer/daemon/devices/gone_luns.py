@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells when a part may forget a LUN. The volumes of a cloud come and go for ever."""
+"""Decide when a part may forget a LUN. The volumes of a cloud come and go forever."""
 
 from __future__ import annotations
 
@@ -12,22 +12,25 @@ GONE_S = 600.0  # a LUN that moves, or that has lost its paths, is back by then
 
 
 class GoneLuns:
-    """Each part has its own."""
+    """Detects LUNs that no node has any more. Each part has its own instance."""
 
     def __init__(self, devices: Devices) -> None:
         self._devices = devices
         self._absent = set[str]()  # at the last look
         self._due_s = 0.0
 
-    def among(self, luns: Iterable[str]) -> set[str]:
-        """Select the LUNs that no node had at two looks in a row. Between looks it is free, and selects none."""
+    def select_gone(self, luns: Iterable[str]) -> set[str]:
+        """Select the LUNs that no node had at two checks in a row.
+
+        Between checks it costs nothing, and selects none.
+        """
         if time.monotonic() < self._due_s:
             return set()
         self._due_s = time.monotonic() + GONE_S
         absent = {
             lun
             for lun in luns
-            if not self._devices.catalogue.on_lun(lun) and lun not in self._devices.other_nodes.seen()
+            if not self._devices.catalogue.on_lun(lun) and lun not in self._devices.other_nodes.nodes_by_lun()
         }
         gone, self._absent = absent & self._absent, absent - self._absent
         return gone

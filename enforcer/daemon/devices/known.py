@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One device of this node with all that was found out about it."""
+"""One device of this node, with its classification."""
 
 from __future__ import annotations
 
@@ -9,40 +9,42 @@ from dataclasses import dataclass, replace
 from enforcer.kernel.abi import GuardFlag
 from enforcer.model.disks.extents import union
 from enforcer.model.disks.resource import Device, ResourceId
-from enforcer.policy.engine import Facts, Guarding
+from enforcer.policy.engine import DeviceGuard, PolicyFacts
 
 NO_FLAG = GuardFlag(0)
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownDevice:
     """One device, classified."""
 
     device: Device
-    guarding: Guarding
-    facts: Facts
-    also: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
-    loops: GuardFlag = NO_FLAG  # what rules say of loop devices on it
-    found: Device | None = None  # as it was last looked at, before anything was added
+    guarding: DeviceGuard
+    facts: PolicyFacts
+    alias_resources: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
+    loop_flags: GuardFlag = NO_FLAG  # what rules say of loop devices on it
+    scanned: Device | None = None  # as it was last looked at, before anything was added
     dead: bool = False  # a map over deleted disks, whose use counts for no lease
 
     @property
     def own(self) -> Device:
-        """The device without what only other nodes call it."""
+        """The device without the resources that only other nodes name."""
         return (
             self.device
-            if not self.also
-            else replace(self.device, resources=tuple(r for r in self.device.resources if r not in self.also))
+            if not self.alias_resources
+            else replace(
+                self.device, resources=tuple(r for r in self.device.resources if r not in self.alias_resources)
+            )
         )
 
     @property
     def is_unstarted_array(self) -> bool:
-        """True for an md array that did not run at the last look. It may have got any disks since."""
+        """True for an md array that did not run at the last scan. It may have got any disks since."""
         return self.device.name.startswith("md") and not (self.device.size_bytes and self.device.below)
 
     @property
     def may_be_lost(self) -> bool:
-        """True if nobody can tell its LUN, so that a lease from before this daemon may be for it."""
+        """True if its LUN is unknown, so that a lease from before this daemon may be for it."""
         if self.dead:
             return False
         if self.device.lun_unknown:
@@ -53,12 +55,12 @@ class Known:
 
 
 def widened(device: Device, others: Collection[Device]) -> Device:
-    """The device with the resources, extents and transports of the others, too."""
+    """Return the device with the resources, extents and transports of the others added."""
     if not others:
         return device
     extents = dict(device.extents)
-    for resource, there in (pair for each in others for pair in each.extents):
-        extents[resource] = union(extents.get(resource, ()), there)
+    for resource, other_extents in (pair for each in others for pair in each.extents):
+        extents[resource] = union(extents.get(resource, ()), other_extents)
     resources = {resource for each in (device, *others) for resource in each.resources}
     transports = device.all_transports.union(*(each.all_transports for each in others))
     return replace(

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Waits on for slow work in the background. A fixed limit would throw it away each time, and it would never end."""
+"""Keep waiting for slow background work.
+
+A fixed timeout would discard it each time, and it would never end.
+"""
 
 from __future__ import annotations
 
@@ -9,39 +12,47 @@ from typing import TypeVar
 
 from enforcer.model import request_clock
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 
 T = TypeVar("T")
 #: It is asked again and again once the work is late. False ends the wait.
-WaitsOn = Callable[[], bool]
-_LONGEST_S = 120.0  # the kernel has given up on a command by then, unless its map waits for a path
-_ASK_S = 0.25
+KeepWaiting = Callable[[], bool]
+_MAX_WAIT_S = 120.0  # the kernel has given up on a command by then, unless its map waits for a path
+_POLL_S = 0.25
 
 
-async def patiently(work: Awaitable[T], late_s: float, waits_on: WaitsOn) -> T:
-    """Return the result of ``work``. After ``late_s``, cancel it and raise TimeoutError unless ``waits_on()``."""
+async def wait_while(work: Awaitable[T], late_s: float, keep_waiting: KeepWaiting) -> T:
+    """Return the result of ``work``.
+
+    After ``late_s``, cancel it and raise TimeoutError unless ``keep_waiting()`` is true.
+    """
     task = asyncio.ensure_future(work)
     try:
         await asyncio.wait({task}, timeout=late_s)
         while not task.done():
-            if not waits_on():
+            if not keep_waiting():
                 raise TimeoutError
-            await asyncio.wait({task}, timeout=_ASK_S)
+            await asyncio.wait({task}, timeout=_POLL_S)
         return task.result()
     finally:
         task.cancel()
 
 
-async def ask_patiently(
-    disks: DiskAccess, patience: Patience, dev: DevNum, question: Callable[[], T], waits_on: WaitsOn | None
+async def ask_with_long_wait(
+    disks: DiskAccess, wait_policy: WaitPolicy, dev: DevNum, question: Callable[[], T], keep_waiting: KeepWaiting | None
 ) -> T:
-    """As ``DiskAccess.ask``. With ``waits_on``, the end of the patience only makes the answer late."""
-    if waits_on is None:
-        return await disks.ask(patience, dev, question)
-    return await patiently(lengthened(disks.ask(patience, dev, question), _LONGEST_S), patience.within_s, waits_on)
+    """Run disk I/O as ``DiskAccess.ask`` does, but optionally wait beyond its timeout.
+
+    With ``keep_waiting``, the timeout only makes the answer late.
+    """
+    if keep_waiting is None:
+        return await disks.ask(wait_policy, dev, question)
+    return await wait_while(
+        with_time_budget(disks.ask(wait_policy, dev, question), _MAX_WAIT_S), wait_policy.within_s, keep_waiting
+    )
 
 
-async def lengthened(work: Awaitable[T], for_s: float) -> T:
+async def with_time_budget(work: Awaitable[T], budget_s: float) -> T:
     """Give the waits of ``work`` so many seconds, as if a caller had them left."""
-    with request_clock.running(for_s):
+    with request_clock.running(budget_s):
         return await work

@@ -18,17 +18,17 @@ from typing import Any
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.storage.usage.running_stacks import Kind, Running
+from enforcer.storage.usage.running_stacks import RunningStack, RunningStackKind
 
 log = logging.getLogger(__name__)
 REMEDY = "stop it, and start it again; to see the commands: enforcer status"
 
 
 @dataclass(frozen=True, slots=True)
-class Outdated:
+class OutdatedLayer:
     """One layer of an outdated stack. ``holder``: the node that had the lease."""
 
-    running: Running
+    running: RunningStack
     holder: str
     found_ns: int  # boot clock
     group_disks: tuple[DevNum, ...] = ()  # all below a map of LVM: a change of its group would make that map write
@@ -36,13 +36,16 @@ class Outdated:
     def __str__(self) -> str:
         return f"{self.running} is outdated: it ran here without a lease while {self.holder} had one"
 
-    def reason(self, conflict: str) -> str:
-        """Word a refusal. A conflict that still lasts is more urgent, so it comes first."""
+    def refusal_reason(self, conflict: str) -> str:
+        """Format the reason for a refusal. A lasting conflict is more urgent, so it comes first."""
         return f"{conflict}; {self}" if conflict else str(self)
 
 
 class OutdatedStacks:
-    """Keeps the list. Whoever changes it writes the guard's entries of the devices anew."""
+    """Persistent list of outdated layers.
+
+    A caller that changes it must rewrite the guard's entries of the devices.
+    """
 
     def __init__(self, file: Path, boot_id: str) -> None:
         self._file = file
@@ -50,24 +53,24 @@ class OutdatedStacks:
         self._layers = self._read()
         self._late = LateWrites()
 
-    def __iter__(self) -> Iterator[Outdated]:
+    def __iter__(self) -> Iterator[OutdatedLayer]:
         return iter(self._layers)
 
     def __len__(self) -> int:
         return len(self._layers)
 
-    def under(self, device: Device) -> Outdated | None:
+    def layer_under(self, device: Device) -> OutdatedLayer | None:
         """Find the lowest outdated layer that a use of this device would go through."""
         if not self._layers:
             return None
-        way = (device.dev, *device.below)
-        return next((each for dev in reversed(way) for each in self._layers if dev in each.running.devices), None)
+        stack = (device.dev, *device.below)
+        return next((each for dev in reversed(stack) for each in self._layers if dev in each.running.devices), None)
 
-    def in_group_on(self, dev: DevNum) -> Outdated | None:
+    def lvm_layer_on(self, dev: DevNum) -> OutdatedLayer | None:
         """Find an outdated map of LVM that lies on this device."""
         return next((each for each in self._layers if dev in each.group_disks), None) if self._layers else None
 
-    def replace(self, layers: Iterable[Outdated]) -> None:
+    def replace(self, layers: Iterable[OutdatedLayer]) -> None:
         """Make these the list, and save it. After a failure, it is saved later."""
         before, self._layers = self._layers, tuple(layers)
         if before == self._layers:
@@ -77,7 +80,7 @@ class OutdatedStacks:
         except OSError as error:
             log.error("the next enforcerd will not know which stacks are outdated: %s", error)
 
-    def _save(self, layers: tuple[Outdated, ...]) -> None:
+    def _save(self, layers: tuple[OutdatedLayer, ...]) -> None:
         if layers:
             atomic_file.write(
                 self._file, json.dumps({"boot_id": self._boot_id, "layers": [*map(asdict, layers)]}) + "\n"
@@ -85,10 +88,10 @@ class OutdatedStacks:
         else:
             self._file.unlink(missing_ok=True)
 
-    def _read(self) -> tuple[Outdated, ...]:
+    def _read(self) -> tuple[OutdatedLayer, ...]:
         try:
             body = json.loads(self._file.read_bytes())
-            return tuple(map(_layer, body["layers"])) if body["boot_id"] == self._boot_id else ()
+            return tuple(map(_parse_layer, body["layers"])) if body["boot_id"] == self._boot_id else ()
         except FileNotFoundError:
             return ()
         except (OSError, ValueError, KeyError, TypeError) as error:
@@ -96,11 +99,11 @@ class OutdatedStacks:
             return ()
 
 
-def _layer(saved: dict[str, Any]) -> Outdated:
-    """Raises ValueError, KeyError, TypeError."""
+def _parse_layer(saved: dict[str, Any]) -> OutdatedLayer:
+    """Parse a saved layer. Raises ValueError, KeyError, TypeError."""
     run = saved["running"]
-    running = Running(
-        Kind(run["kind"]),
+    running = RunningStack(
+        RunningStackKind(run["kind"]),
         str(run["noun"]),
         str(run["name"]),
         tuple(DevNum(*dev) for dev in run["devices"]),
@@ -109,4 +112,4 @@ def _layer(saved: dict[str, Any]) -> Outdated:
         DevNum(*run["superblock"]) if run["superblock"] else None,
     )
     disks = tuple(DevNum(*dev) for dev in saved["group_disks"])
-    return Outdated(running, str(saved["holder"]), int(saved["found_ns"]), disks)
+    return OutdatedLayer(running, str(saved["holder"]), int(saved["found_ns"]), disks)

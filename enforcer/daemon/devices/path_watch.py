@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Waits for devices to get a path. One thread looks at all of them, and rests in between, however many they are."""
+"""Wait for devices to get a path.
+
+One thread checks all of them, and pauses in between, however many they are.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ from enforcer.storage.disk_access import DiskAccess
 log = logging.getLogger(__name__)
 PAUSE_S = 0.25  # at least, between two rounds
 RECENT_S = 15.0  # after an older look, the path may long be back
-REST = 9  # times the CPU time of a round
+PAUSE_FACTOR = 9  # times the CPU time of a round
 
 
 class PathWatch:
-    """Belongs to one event loop. It does nothing while nobody waits."""
+    """Polls devices that have no path. It belongs to one event loop, and is idle while nobody waits."""
 
     def __init__(self, disks: DiskAccess) -> None:
         self._disks = disks
@@ -27,9 +30,9 @@ class PathWatch:
         self._rounds: asyncio.Task[None] | None = None
         self._queued_s: dict[DevNum, float] = {}  # the time of the last look, if it found no path
 
-    def queues(self, dev: DevNum) -> bool:
-        """Tell whether I/O to the device would wait for a path now. Not for the loop."""
-        dead = paths.no_path(self._disks, dev)
+    def is_queueing(self, dev: DevNum) -> bool:
+        """Return True if I/O to the device would wait for a path now. Not for the loop."""
+        dead = paths.find_no_path(self._disks, dev)
         if dead is None or not dead.queues:
             self._queued_s.pop(dev, None)
             return False
@@ -37,7 +40,7 @@ class PathWatch:
         return True
 
     def had_no_path(self, dev: DevNum) -> bool:
-        """Tell whether the last look found no path, if that look is recent."""
+        """Return True if the last check is recent and found no path."""
         return time.monotonic() - self._queued_s.get(dev, -RECENT_S) < RECENT_S
 
     async def wait(self, dev: DevNum, within_s: float) -> bool:
@@ -59,14 +62,14 @@ class PathWatch:
         while waiting := dict(self._waiting):
             free, took_s = set(waiting.values()), 0.0
             try:
-                free, took_s = await asyncio.to_thread(self._round, free)
+                free, took_s = await asyncio.to_thread(self._check_all, free)
             except Exception:
                 log.exception("cannot scan for paths; each request scans for its own")
             for back, dev in waiting.items():
                 if dev in free:
                     back.set()
-            await asyncio.sleep(max(PAUSE_S, REST * took_s))
+            await asyncio.sleep(max(PAUSE_S, PAUSE_FACTOR * took_s))
 
-    def _round(self, devices: Iterable[DevNum]) -> tuple[set[DevNum], float]:
+    def _check_all(self, devices: Iterable[DevNum]) -> tuple[set[DevNum], float]:
         began_s = time.thread_time()
-        return {dev for dev in devices if not self.queues(dev)}, time.thread_time() - began_s
+        return {dev for dev in devices if not self.is_queueing(dev)}, time.thread_time() - began_s

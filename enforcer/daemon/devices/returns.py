@@ -11,7 +11,7 @@ from pathlib import Path
 from enforcer.node.removals import Kind, Removal
 
 
-def ask_for(root: Path, removal: Removal) -> None:
+def reattach_device(root: Path, removal: Removal) -> None:
     """Scan for the disk, or connect the controller. It waits for the storage. Raises OSError."""
     if removal.kind is Kind.DISK:
         host, *place = removal.address.split(":")

@@ -6,29 +6,34 @@ from __future__ import annotations
 from pathlib import Path
 
 from enforcer.kernel import abi
-from enforcer.kernel.selftest import BY_TABLE, SCRATCH
+from enforcer.kernel.selftest import SCRATCH, TABLE_ERRNO
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.intent import Effect
 
 ENTRIES = {
-    Effect.PERMIT: abi.Guard(state=abi.GuardState.UNGUARDED),
-    Effect.REFUSE: abi.Guard(abi.GuardState.FREE, abi.GuardFlag.LOOP | abi.GuardFlag.LOOP_REFUSE, -BY_TABLE),
+    Effect.PERMIT: abi.GuardTableEntry(state=abi.GuardState.UNGUARDED),
+    Effect.REFUSE: abi.GuardTableEntry(
+        abi.GuardState.FREE, abi.GuardFlag.LOOP | abi.GuardFlag.LOOP_REFUSE, -TABLE_ERRNO
+    ),
 }
 
 
-class Scratch:
-    """Only a loop device on the test's memory can be one. So no disk is ever taken out of the policy."""
+class ScratchDevices:
+    """Registry of the self-test's scratch devices.
+
+    Only a loop device on the test's memory can be one. So no disk is ever taken out of the policy.
+    """
 
     def __init__(self) -> None:
         self._effects: dict[DevNum, Effect] = {}
 
-    def treat(self, dev: DevNum, effect: Effect) -> bool:
-        """From now on, for as long as it is a scratch device. False if it is none."""
+    def set_effect(self, dev: DevNum, effect: Effect) -> bool:
+        """Set the effect for as long as the device is a scratch device. False if it is none."""
         self._effects[dev] = effect
         return self.effect(dev) is not None
 
     def effect(self, dev: DevNum | None) -> Effect | None:
-        """None for any other device."""
+        """Return the effect for a scratch device, or None for any other device."""
         if dev is None or dev not in self._effects:
             return None
         try:

@@ -22,9 +22,9 @@ _SHUTDOWN_S = 5.0  # a filesystem that hangs must not keep the raw users going
 
 
 def shut_down_mounts(root: Path, devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
-    """The ``ShutDown`` of a real machine, once it has its ``root``."""
+    """Shut down the filesystems on these devices. With ``root`` bound, it is the real ``ShutDown``."""
     by_number = {str(dev): dev for dev in devices}
-    for dev, path in fs_shutdown.reachable(by_number, root):
+    for dev, path in fs_shutdown.reachable_mounts(by_number, root):
         with contextlib.suppress(OSError):
             if fs_shutdown.shut_down(dev, path):
                 done(by_number[dev])
@@ -33,7 +33,7 @@ def shut_down_mounts(root: Path, devices: list[DevNum], done: Callable[[DevNum],
 def sync_mounts(root: Path, devices: list[DevNum]) -> None:
     """Write out the filesystems on these devices. Only sync(2) reaches a btrfs, or one after ``umount -l``."""
     left = set(map(str, devices))
-    for dev, path in fs_shutdown.reachable(tuple(left), root):
+    for dev, path in fs_shutdown.reachable_mounts(tuple(left), root):
         with contextlib.suppress(OSError):
             if dev in left and fs_shutdown.sync(dev, path, syncfs):
                 left.remove(dev)
@@ -41,8 +41,8 @@ def sync_mounts(root: Path, devices: list[DevNum]) -> None:
         os.sync()
 
 
-async def shut_down_in_time(shut_down: ShutDown, devices: list[DevNum]) -> set[DevNum]:
-    """Run it in a thread, and return the devices that are done within a few seconds."""
+async def shut_down_with_timeout(shut_down: ShutDown, devices: list[DevNum]) -> set[DevNum]:
+    """Run ``shut_down`` in a thread, and return the devices that are done within a few seconds."""
     done: set[DevNum] = set()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_SHUTDOWN_S):

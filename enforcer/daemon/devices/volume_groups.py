@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which LVM volume group a disk belongs to, as the disk itself says at this moment.
+"""Read from a disk which LVM volume group it belongs to now.
 
 The kernel knows it only while a volume of the group is active.
 """
@@ -13,20 +13,23 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.identity import names
 from enforcer.storage.marks import lvm
 from enforcer.storage.marks.look import HEAD_BYTES
-from enforcer.storage.marks.marks import Damaged
-from enforcer.storage.paths import readable
+from enforcer.storage.marks.marks import DamagedMark
+from enforcer.storage.paths import open_live
 
-LABEL = Patience(2.0, step="the LVM label of {}")
-_NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
+LABEL_WAIT = WaitPolicy(2.0, step="the LVM label of {}")
+_UNOPENABLE = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
 
 async def group_of(disks: DiskAccess, dev: DevNum) -> str:
-    """Its name, or "" if LVM has nothing there that it could use. Raises OSError if the disk cannot be read in time."""
-    return await disks.ask(LABEL, dev, partial(_read, disks, dev))
+    """Return the name of the disk's group, or "" if LVM has nothing there that it could use.
+
+    It raises OSError if the disk cannot be read in time.
+    """
+    return await disks.ask(LABEL_WAIT, dev, partial(_read, disks, dev))
 
 
 def active_groups(root: Path) -> frozenset[str]:
@@ -42,11 +45,11 @@ def active_groups(root: Path) -> frozenset[str]:
 
 def _read(disks: DiskAccess, dev: DevNum) -> str:
     try:
-        with readable(disks, dev) as disk:
+        with open_live(disks, dev) as disk:
             return lvm.volume_group(disk.read(0, HEAD_BYTES), disk.read)
-    except Damaged:
+    except DamagedMark:
         return ""
     except OSError as error:
-        if error.errno in _NOBODY_CAN:
+        if error.errno in _UNOPENABLE:
             return ""
         raise

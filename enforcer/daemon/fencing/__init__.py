@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Fences nodes, and tells of fencings and takeovers."""
+"""Fences nodes, and reports fencings and takeovers."""

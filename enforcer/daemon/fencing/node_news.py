@@ -1,33 +1,36 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells when a node that held leases was fenced, and when another one took its leases over.
+"""Emit events when a node that held leases was fenced, and when another one took them over.
 
-It goes by what the daemon reads of the lease store anyway. It asks for the fencings only if a holder is not live, or if
-a lease is another node's now: its holder may have given it back, or may have been fenced between two looks.
+It uses what the daemon reads from the lease store anyway. It reads the fencings only if a holder is not live, or if a
+lease is another node's now: its holder may have released it, or may have been fenced between two reads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from enforcer.daemon.control.events import News
+from enforcer.daemon.control.events import EventPublisher
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.events import NODE_FENCED, TAKEN_OVER
 from enforcer.model.lease import HeldLease, Liveness
 from enforcer.stores.interface import LeaseStore
 
-Boot = tuple[str, str]  # node, boot id
+NodeBoot = tuple[str, str]  # node, boot id
 
 
-class NodeNews:
-    """Compares each look at all leases with the one before."""
+class NodeEvents:
+    """Compares each read of all leases with the one before."""
 
-    def __init__(self, news: News, store: LeaseStore) -> None:
+    def __init__(self, news: EventPublisher, store: LeaseStore) -> None:
         self._news, self._store = news, store
         self._before: tuple[HeldLease, ...] | None = None
-        self._fenced: set[Boot] = set()
+        self._fenced: set[NodeBoot] = set()
 
-    async def hear(self, now: tuple[HeldLease, ...]) -> None:
-        """All leases of the store, as they were just read. Raises StoreUnavailable: the next look tells it."""
+    async def on_leases(self, now: tuple[HeldLease, ...]) -> None:
+        """Emit the events for a new read of all leases.
+
+        Raises StoreUnavailable; the next read then emits them.
+        """
         before = self._before
         if now is before or now == before:
             return
@@ -36,20 +39,20 @@ class NodeNews:
             fences = await self._store.fences()
             for boot in sorted(fences.keys() - self._fenced if before is not None else ()):
                 facts = {"fenced": boot[0], "fenced_boot_id": boot[1], "since": fences[boot]}
-                self._news.happens(NODE_FENCED, facts)
+                self._news.emit(NODE_FENCED, facts)
             self._fenced = set(fences)
         for old, new in moved:
             if old.liveness is not Liveness.LIVE or _boot(old) in self._fenced:
-                self._news.happens(TAKEN_OVER, _taken_over(old, new))
+                self._news.emit(TAKEN_OVER, _takeover_facts(old, new))
         self._before = now
 
 
-def _boot(held: HeldLease) -> Boot:
+def _boot(held: HeldLease) -> NodeBoot:
     return held.lease.holder.node, held.lease.holder.boot_id
 
 
 def _moved(before: Iterable[HeldLease], now: Collection[HeldLease]) -> list[tuple[HeldLease, HeldLease]]:
-    """Leases that are another node's now: as they were, and as they are. Nodes may also share one."""
+    """List the leases that are another node's now, as pairs of old and new. Nodes may also share one."""
     kept = {(held.lease.resource, _boot(held)) for held in now}
     holding = {held.lease.resource: held for held in now}
     return [
@@ -63,7 +66,7 @@ def _moved(before: Iterable[HeldLease], now: Collection[HeldLease]) -> list[tupl
     ]
 
 
-def _taken_over(old: HeldLease, new: HeldLease) -> dict[str, object]:
+def _takeover_facts(old: HeldLease, new: HeldLease) -> dict[str, object]:
     return {
         "resource": str(new.lease.resource),
         "token": new.lease.token,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Looks for what works now and is about to fail: the next boot, and the certificates in this node's files."""
+"""Check for what works now but is about to fail: the next boot, and this node's certificates."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-from enforcer.boot.fstab.check import Site, early_uses, needs_lease, unchecked
+from enforcer.boot.fstab.check import SiteSettings, early_uses, needs_lease, unreadable_finding
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.health.dump_target import leased_targets
-from enforcer.daemon.reporting.look_results import LookResults
+from enforcer.daemon.reporting.look_results import CheckResults
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.findings import Finding
 from enforcer.policy.rules import Policy
@@ -23,12 +23,15 @@ _WAIT_S = 2.0  # the disk of the files may hang
 
 
 class Forecast:
-    """One look runs at a time, in a thread. ``certificates()`` reads files."""
+    """Checks the next boot and the certificates.
+
+    One check runs at a time, in a thread. ``certificates()`` reads files.
+    """
 
     def __init__(
         self,
         root: Path,
-        site: Site,
+        site: SiteSettings,
         devices: Devices,
         policy: CurrentPolicy,
         certificates: Callable[[], Iterable[Finding]],
@@ -38,8 +41,8 @@ class Forecast:
         self._devices = devices
         self._policy = policy
         self._certificates = certificates
-        self._looking: asyncio.Future[None] | None = None
-        self._results = LookResults("boot-unmounted", "the next boot and the certificates")
+        self._checking: asyncio.Future[None] | None = None
+        self._results = CheckResults("boot-unmounted", "the next boot and the certificates")
 
     @property
     def found(self) -> list[Finding]:
@@ -47,20 +50,20 @@ class Forecast:
 
     async def run(self) -> None:
         while True:
-            await self.look()
+            await self.refresh()
             await tick(_EVERY_S)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Bring ``found`` up to date, unless that takes long."""
-        if self._looking is not None and not self._looking.done():  # it may have begun before an edit
-            await asyncio.wait([self._looking], timeout=_WAIT_S / 2)
-            if not self._looking.done():
+        if self._checking is not None and not self._checking.done():  # it may have begun before an edit
+            await asyncio.wait([self._checking], timeout=_WAIT_S / 2)
+            if not self._checking.done():
                 return
         loop = asyncio.get_running_loop()
-        self._looking = loop.run_in_executor(None, self._look, self._policy.now, dict(self._devices.known))
-        await asyncio.wait([self._looking], timeout=_WAIT_S)
+        self._checking = loop.run_in_executor(None, self._check, self._policy.now, dict(self._devices.known))
+        await asyncio.wait([self._checking], timeout=_WAIT_S)
 
-    def _look(self, policy: Policy, known: Mapping[DevNum, Known]) -> None:
+    def _check(self, policy: Policy, known: Mapping[DevNum, KnownDevice]) -> None:
         try:
             uses = early_uses(
                 self._root,
@@ -70,7 +73,7 @@ class Forecast:
             )
             found = [*(use.finding() for use in uses), *leased_targets(self._root), *self._certificates()]
         except OSError as error:
-            found = [unchecked(error), *self._certificates()]
+            found = [unreadable_finding(error), *self._certificates()]
         except Exception as error:  # no file may end the daemon
             self._results.fail(error)
             return

@@ -17,36 +17,37 @@ from itertools import groupby
 from enforcer import __version__
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.health.coverage import Coverage, Covered
-from enforcer.daemon.health.silences import Silences
+from enforcer.daemon.health.coverage import CoverageResult, PolicyCoverage
+from enforcer.daemon.health.silences import SilenceTracker
 from enforcer.health import own, peers, standby, stranded
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.findings import CODES, Finding, finding, ranked, some
+from enforcer.model.findings import CODES, Finding, finding, format_names, rank_findings
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.model.node_state import Gate, NodeState, Summary
+from enforcer.model.node_state import FindingSummary, GateState, NodeState
 from enforcer.model.obstacles import Obstacle
 from enforcer.util.clock import boot_ns
 from enforcer.util.json_fields import mapping, text
 
 log = logging.getLogger(__name__)
-_LOOK_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
+_REFRESH_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
 _Standbys = Sequence[tuple[str, Sequence[Obstacle]]]
 
 
-class Report:
-    """``sections()``: the answer to ``status``, as far as it needs no wait. ``accept()``: that key of the settings.
+class HealthReport:
+    """This node's findings, and the state that it publishes.
 
-    ``cluster``: its name, or "" if this node cannot tell that it is alone there. ``warnings()``: of later failures.
-    ``agents``: the nodes that have a fence agent here.
+    ``sections()`` returns the answer to ``status``, as far as it needs no wait, and ``accept()`` that key of the
+    settings. ``cluster`` is the cluster's name, or "" if this node cannot know that it is alone there. ``warnings()``
+    returns the findings about later failures. ``agents`` are the nodes that have a fence agent here.
     """
 
     def __init__(
         self,
         me: Holder,
         policy: CurrentPolicy,
-        coverage: Coverage,
+        coverage: PolicyCoverage,
         sections: Callable[[], Answer],
         accept: Callable[[], Sequence[str]],
         cluster: str,
@@ -54,7 +55,7 @@ class Report:
         agents: Collection[str],
     ) -> None:
         self._agents = agents
-        self.silences = Silences()
+        self.silences = SilenceTracker()
         self._warnings = warnings
         self._me = me
         self._policy = policy
@@ -63,7 +64,7 @@ class Report:
         self._accept = accept
         self._cluster = cluster
         self._state = NodeState(me.boot_id)  # without the guards, at the last look
-        self._covered: Covered | None = None  # at the last look
+        self._covered: CoverageResult | None = None  # at the last look
         self._next_ns = 0
         self._written: tuple[object, str] = (None, "")
         self._others: Sequence[NodeRecord] | None = None
@@ -73,12 +74,12 @@ class Report:
         self._standbys: _Standbys = ()  # of that comparison: those to this node's disks
         self._is_timed = False  # that comparison changes with the time
         self._shutdown_s = 0
-        self._heard = asyncio.Event()
+        self._received = asyncio.Event()
 
-    async def state(self, names: disk_facts.Published) -> str:
+    async def state(self, names: disk_facts.PublishedFacts) -> str:
         """Return the state to publish beside these names, or "". A fault here must not stop the round."""
         try:
-            return await self._state_beside(names)
+            return await self._encode_state(names)
         except Exception:
             if self._written[1] or not self._next_ns:
                 log.exception("cannot report this node's state, so the other nodes will call it unknown")
@@ -86,110 +87,115 @@ class Report:
             self._next_ns = 1  # long ago: the next round tries again
             return ""
 
-    async def _state_beside(self, names: disk_facts.Published) -> str:
-        covered = await self._cover()
+    async def _encode_state(self, names: disk_facts.PublishedFacts) -> str:
+        covered = await self._current_coverage()
         if covered is not self._covered or boot_ns() >= self._next_ns:
-            self._own(self._sections(), covered)
-        made_of = (self._state, covered, names)
-        if made_of != self._written[0]:
+            self._own_findings(self._sections(), covered)
+        cache_key = (self._state, covered, names)
+        if cache_key != self._written[0]:
             state = replace(self._state, guards=covered.guards)
-            self._written = made_of, node_state.write(state, names.luns | names.former)
+            self._written = cache_key, node_state.write(state, names.luns | names.former)
         return self._written[1]
 
-    def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
-        """Take note of a look at the store that came after this node had published."""
+    def on_records(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        """Store the records from a read of the store after this node has published."""
         self._mine = mine
         self._others = others
-        self.silences.hear(others)
-        self._heard.set()
+        self.silences.on_records(others)
+        self._received.set()
 
-    async def tell_shutdown(self, hurry: Callable[[], None]) -> None:
+    async def publish_shutdown(self, hurry: Callable[[], None]) -> None:
         """Publish that this node shuts down, and return when the store has that. ``hurry()`` begins a round."""
         self._shutdown_s, self._next_ns = int(time.time()), 1
         hurry()
-        while not any(each.state and each.state.shutdown_s for each in peers.peers_of(self._mine)):
-            self._heard.clear()
-            await self._heard.wait()
+        while not any(each.state and each.state.shutdown_s for each in peers.peers_from_records(self._mine)):
+            self._received.clear()
+            await self._received.wait()
 
     async def findings(self, status: Mapping[str, object]) -> list[Finding]:
         """Return all findings of this node, the most urgent first."""
-        covered = await self._cover()
-        found = [*self._own(status, covered), *await self._about_others(covered)]
-        found += [*standby.of_holder(self._standbys, status, found)]
-        return ranked(stranded.with_holders(found, status), self._accept())
+        covered = await self._current_coverage()
+        found = [*self._own_findings(status, covered), *await self._peer_findings(covered)]
+        found += [*standby.holder_findings(self._standbys, status, found)]
+        return rank_findings(stranded.adjust_holder_remedies(found, status), self._accept())
 
-    async def me(self) -> peers.Peer:
+    async def own_peer(self) -> peers.PeerNode:
         """Describe this node as it is now, which the store may not know yet."""
-        return self._as_peer(await self._cover())
+        return self._as_peer(await self._current_coverage())
 
-    async def unasked(self) -> list[tuple[str, str]]:
+    async def unguarded_writers(self) -> list[tuple[str, str]]:
         """Name each disk that a node can write to unasked although another one guards it, for ``who``."""
         writers: dict[str, list[str]] = {}
-        for each in await self._about_others(await self._cover()):
+        for each in await self._peer_findings(await self._current_coverage()):
             for disk in each.disks if each.code in ("peer-unguarded", "unguarded-here") else ():
                 writers.setdefault(disk, []).append(each.subject)
-        said = ((disk, f"{disk}: {some(nodes)} can write to it unasked") for disk, nodes in sorted(writers.items()))
-        return [(disk.partition("/")[0], sentence) for disk, sentence in said]
+        messages = (
+            (disk, f"{disk}: {format_names(nodes)} can write to it unasked") for disk, nodes in sorted(writers.items())
+        )
+        return [(disk.partition("/")[0], message) for disk, message in messages]
 
-    async def _cover(self) -> Covered:
+    async def _current_coverage(self) -> CoverageResult:
         others = self._others or ()
         if others is not self._listed[0]:
             is_same = others == self._listed[0]
-            self._listed = others, self._listed[1] if is_same else await asyncio.to_thread(peers.listed_by, others)
-        return await self._coverage.now(self._listed[1])
+            self._listed = (
+                others,
+                self._listed[1] if is_same else await asyncio.to_thread(peers.listed_resources, others),
+            )
+        return await self._coverage.current(self._listed[1])
 
-    def _own(self, status: Mapping[str, object], covered: Covered) -> list[Finding]:
+    def _own_findings(self, status: Mapping[str, object], covered: CoverageResult) -> list[Finding]:
         """Find what needs no other node, and keep it for the next round to publish."""
-        found = [*own.of_status(status), *covered.findings, *self._warnings()]
+        found = [*own.node_findings(status), *covered.findings, *self._warnings()]
         pinned = mapping(status, "kernel").get("pinned") is not False
-        gate = Gate.OFF if status.get("enforcing") is not True else Gate.ON if pinned else Gate.UNPINNED
+        gate = GateState.OFF if status.get("enforcing") is not True else GateState.ON if pinned else GateState.UNPINNED
         ttl_s = mapping(status, "store").get("ttl_s")
         self._state = NodeState(
             self._me.boot_id,
             gate,
             text(status, "mode"),
             float(ttl_s) if isinstance(ttl_s, int | float) else None,
-            findings=_summaries(ranked((each for each in found if CODES[each.code].published), self._accept())),
-            obstacles=standby.to_publish(status, self._accept()),
+            findings=_summaries(rank_findings((each for each in found if CODES[each.code].published), self._accept())),
+            obstacles=standby.obstacles_to_publish(status, self._accept()),
             shutdown_s=self._shutdown_s,
         )
         self._covered = covered
-        self._next_ns = boot_ns() + _LOOK_NS
+        self._next_ns = boot_ns() + _REFRESH_NS
         return found
 
-    def _as_peer(self, covered: Covered) -> peers.Peer:
+    def _as_peer(self, covered: CoverageResult) -> peers.PeerNode:
         state = replace(self._state, guards=covered.guards)
         uses = disk_facts.uses_in(entry for record in self._mine if record.live for entry in record.luns)
         system = frozenset(use.resource for use in uses if use.system)
         digest = self._policy.now.digest
-        return peers.Peer(self._me.node, True, __version__, digest, frozenset(covered.guards), state, system)
+        return peers.PeerNode(self._me.node, True, __version__, digest, frozenset(covered.guards), state, system)
 
-    async def _about_others(self, covered: Covered) -> list[Finding]:
+    async def _peer_findings(self, covered: CoverageResult) -> list[Finding]:
         others = self._others
         if others is None:
             return []
         me = self._as_peer(covered)
-        made_of = (others, covered, self._state.gate, me.system)
+        cache_key = (others, covered, self._state.gate, me.system)
         found = self._compared[1]
-        if made_of != self._compared[0] or self._is_timed:
+        if cache_key != self._compared[0] or self._is_timed:
             found, self._standbys, self._is_timed = await asyncio.to_thread(self._compare, me, others)
-            self._compared = made_of, found
-        told = [record for record in self._mine if record.live and record.policy_digest]
-        if any(each.state is None for each in peers.peers_of(told)):
-            said = "the store has no room for the state of this node, so its peers are not known for sure"
-            return [*found, finding("peers-unknown", "", said)]
+            self._compared = cache_key, found
+        published = [record for record in self._mine if record.live and record.policy_digest]
+        if any(each.state is None for each in peers.peers_from_records(published)):
+            message = "the store has no room for the state of this node, so its peers are not known for sure"
+            return [*found, finding("peers-unknown", "", message)]
         if self._cluster and not others and covered.for_a_cluster:
-            said = f"this node guards disks, but it is alone in the cluster {self._cluster}"
-            return [finding("alone", self._cluster, said)]
+            message = f"this node guards disks, but it is alone in the cluster {self._cluster}"
+            return [finding("alone", self._cluster, message)]
         return found
 
-    def _compare(self, me: peers.Peer, records: Sequence[NodeRecord]) -> tuple[list[Finding], _Standbys, bool]:
-        others = peers.peers_of(records)
+    def _compare(self, me: peers.PeerNode, records: Sequence[NodeRecord]) -> tuple[list[Finding], _Standbys, bool]:
+        others = peers.peers_from_records(records)
         standbys = [(x.node, mine) for x in others if (mine := [y for y in x.obstacles if y.holder == me.node])]
-        found = [*peers.around(me, others), *peers.without_agent(others, self._agents)]
+        found = [*peers.findings_for_node(me, others), *peers.missing_agent_findings(others, self._agents)]
         return found, standbys, any(each.has_just_shut_down for each in others)
 
 
-def _summaries(found: Iterable[Finding]) -> tuple[Summary, ...]:
+def _summaries(found: Iterable[Finding]) -> tuple[FindingSummary, ...]:
     groups = ([*group] for _, group in groupby(found, key=lambda each: each.code))
-    return tuple(Summary(x[0].code, x[0].severity, len(x), x[0].accepted, x[0].subject) for x in groups)
+    return tuple(FindingSummary(x[0].code, x[0].severity, len(x), x[0].accepted, x[0].subject) for x in groups)

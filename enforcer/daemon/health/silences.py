@@ -11,15 +11,15 @@ from enforcer.model.lease import NodeRecord
 _FORMAT = "%Y-%m-%dT%H:%M:%SZ"
 
 
-class Silences:
+class SilenceTracker:
     def __init__(self) -> None:
         self.listening_since = datetime.now(UTC).strftime(_FORMAT)
         self._records: Sequence[NodeRecord] = ()
         self._live: set[str] = set()
         self._noticed: dict[str, datetime | None] = {}
 
-    def hear(self, records: Sequence[NodeRecord]) -> None:
-        """Take note of one look at the other nodes."""
+    def on_records(self, records: Sequence[NodeRecord]) -> None:
+        """Note which other nodes are live in one read of the store."""
         if records != self._records:
             live = {record.holder.node for record in records if record.live}
             silent = {record.holder.node for record in records} - live

@@ -15,7 +15,7 @@ EVERY_S = 30.0
 WHILE_FULL_S = 5.0
 
 
-class StoreRoom:
+class StoreSpaceWatch:
     """Checks the store now and then, and at once after it has refused a use. ``kind``: its name."""
 
     def __init__(self, store: CanBeFull, kind: str) -> None:
@@ -26,20 +26,20 @@ class StoreRoom:
     def findings(self) -> list[Finding]:
         return self._found
 
-    def hear(self, _intent: Intent, verdict: Verdict) -> None:
+    def on_verdict(self, _intent: Intent, verdict: Verdict) -> None:
         if verdict.source is Source.STORE and verdict.effect is not Effect.PERMIT and not verdict.blocking:
             self._refused.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Check the store's space periodically, and after a refusal."""
         while True:
             self._refused.clear()
-            await self.look()
+            await self.refresh()
             await wait_until(next_tick(WHILE_FULL_S if self._found else EVERY_S), self._refused)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         try:
-            await self._store.check_room()
+            await self._store.check_space()
         except StoreFull as full:
             self._found = [finding("store-full", self._kind, str(full), full.hint)]
         except EnforcerError:

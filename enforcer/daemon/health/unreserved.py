@@ -9,24 +9,29 @@ from enforcer.model.findings import Finding, finding
 from enforcer.policy.lun_masks import lun_names
 
 
-class Unreserved:
-    """For sanlock, where only a person or a reboot frees such a LUN of a dead node. It looks again after a change."""
+class UnreservedLuns:
+    """Finds the leased LUNs without a reservation, again after each change.
+
+    It is for sanlock, where only a person or a reboot frees such a LUN of a dead node.
+    """
 
     def __init__(self, devices: Devices, reserved: ReservedLuns) -> None:
         self._devices, self._reserved = devices, reserved
-        self._made_of: object = None
+        self._cache_key: object = None
         self._found: list[Finding] = []
 
     def findings(self) -> list[Finding]:
         devices = self._devices
-        made_of = devices.catalogue.changes, devices.catalogue.judgements, devices.other_nodes.seen()
-        if not self._reserved.none and made_of != self._made_of:
-            said = "is leased, but reservation in [lost] does not name it, so no node can evict its dead holder"
-            self._found = [finding("lun-not-reserved", lun, f"{lun} {said}") for lun in sorted(self._missed())]
-            self._made_of = made_of
+        cache_key = devices.catalogue.changes, devices.catalogue.guarding_changes, devices.other_nodes.nodes_by_lun()
+        if not self._reserved.is_empty and cache_key != self._cache_key:
+            message = "is leased, but reservation in [lost] does not name it, so no node can evict its dead holder"
+            self._found = [
+                finding("lun-not-reserved", lun, f"{lun} {message}") for lun in sorted(self._unreserved_luns())
+            ]
+            self._cache_key = cache_key
         return self._found
 
-    def _missed(self) -> set[str]:
+    def _unreserved_luns(self) -> set[str]:
         known = self._devices.known
         enforced = (x for x in known.values() if x.guarding.guarded and not x.guarding.audit and x.facts.seen_by)
         disks = (known[dev].own for x in enforced for dev in (x.device.dev, *x.device.below) if dev in known)
@@ -34,5 +39,5 @@ class Unreserved:
             disk.resources[0].lun
             for disk in disks
             if disk.resources and not disk.below
-            if not self._reserved.masks.fit_any(lun_names(disk))
+            if not self._reserved.masks.matches_any(lun_names(disk))
         }

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Brings each held stack back at boot on the node that has used it last, and tells who holds the parts of a volume."""
+"""Starts each held stack at boot on its home node, and reports who holds the parts of a volume."""

@@ -9,14 +9,14 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.cluster.view import ClusterView, NoCluster, Use
+from enforcer.cluster.view import ClusterView, NoCluster, UseQuery
 from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Lease
 from enforcer.storage.usage.kubelet_mounts import kubelet_mounts
 
 if TYPE_CHECKING:
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
 PACEMAKER, PROXMOX, KUBELET = "Pacemaker", "Proxmox's HA", "the kubelet"
 _STARTERS = {
@@ -24,12 +24,12 @@ _STARTERS = {
     PROXMOX: re.compile(r"pve-ha-lrm\.service"),
     KUBELET: re.compile(r"(kubelet|k3s|rke2)(-.*)?\.service|(cri-containerd|crio)-.*\.scope"),
 }
-_OF_GUEST = re.compile(r"[/_](?:vm|base)-([0-9]+)-")  # PVE::Storage::LVMPlugin and LvmThinPlugin
+_GUEST_VOLUME = re.compile(r"[/_](?:vm|base)-([0-9]+)-")  # PVE::Storage::LVMPlugin and LvmThinPlugin
 _HA_RESOURCE = re.compile(r"^(?:vm|ct):\s*([0-9]+)", re.MULTILINE)
 
 
-class Undecided(Exception):
-    """A manager cannot tell yet. The text says which, and why."""
+class ManagerUndecided(Exception):
+    """A manager cannot answer yet. The message says which, and why."""
 
 
 def starter_of(leases: Iterable[Lease]) -> str:
@@ -38,9 +38,12 @@ def starter_of(leases: Iterable[Lease]) -> str:
     return next((name for name, pattern in _STARTERS.items() if any(map(pattern.fullmatch, units))), "")
 
 
-def of_ha_guests(root: Path, volumes: Collection[str]) -> set[str]:
-    """Select the volumes of guests that Proxmox's HA manages. Not for the loop. Raises Undecided."""
-    guests = {name: found[1] for name in volumes if (found := _OF_GUEST.search(name))}
+def ha_guest_volumes(root: Path, volumes: Collection[str]) -> set[str]:
+    """Select the volumes of guests that Proxmox's HA manages.
+
+    Do not call it on the event loop. Raises ManagerUndecided.
+    """
+    guests = {name: found[1] for name in volumes if (found := _GUEST_VOLUME.search(name))}
     try:
         if not guests or not (root / "etc/pve").exists():
             return set()
@@ -48,36 +51,44 @@ def of_ha_guests(root: Path, volumes: Collection[str]) -> set[str]:
         file = root / "etc/pve/ha/resources.cfg"
         managed = _HA_RESOURCE.findall(file.read_text(errors="replace")) if file.exists() else []
     except OSError as error:
-        raise Undecided(f"Proxmox: /etc/pve cannot be read: {error.strerror}") from None
+        raise ManagerUndecided(f"Proxmox: /etc/pve cannot be read: {error.strerror}") from None
     return {name for name, guest in guests.items() if guest in managed}
 
 
-class Managers:
-    """``resources()``: those of Pacemaker, as the view has read them last."""
+class StackManagers:
+    """Finds the manager of a stack. ``resources()`` returns Pacemaker's, as the view last read them."""
 
-    def __init__(self, view: ClusterView, resources: Callable[[], Sequence[Managed] | None], root: Path) -> None:
+    def __init__(
+        self, view: ClusterView, resources: Callable[[], Sequence[ManagedResource] | None], root: Path
+    ) -> None:
         self._view, self._resources, self._root = view, resources, root
 
     def can_ask(self, manager: str) -> bool:
-        """Tell whether :meth:`of` knows a manager's configuration. Pacemaker may run without being the view."""
+        """Return True if :meth:`manager_of` knows a manager's configuration.
+
+        Pacemaker may run without being the view.
+        """
         return manager != PACEMAKER or not isinstance(self._view, NoCluster)
 
-    async def of(self, stack: HeldStack, array: str) -> str:
-        """Name the manager that has a stack, or return "". ``array``: its path if it is one. Raises Undecided."""
-        if await asyncio.to_thread(of_ha_guests, self._root, stack.volumes):
+    async def manager_of(self, stack: HeldStack, array: str) -> str:
+        """Name the manager that has a stack, or return "".
+
+        ``array`` is the stack's path if it is an md array. Raises ManagerUndecided.
+        """
+        if await asyncio.to_thread(ha_guest_volumes, self._root, stack.volumes):
             return PROXMOX
         # An objection names no resource if that is stopped. So the cluster must first be known to object to nothing.
-        cluster = await self._view.opinion(Use(None, (), (), UseKind.DM_LOAD))
-        use = Use(None, tuple(sorted(stack.resources)), stack.aliases, UseKind.DM_LOAD)
+        cluster = await self._view.opinion(UseQuery(None, (), (), UseKind.DM_LOAD))
+        use = UseQuery(None, tuple(sorted(stack.resources)), stack.aliases, UseKind.DM_LOAD)
         opinion = cluster if cluster.objects else await self._view.opinion(use)
         if cluster.objects or (opinion.may_pass and not opinion.resource):
-            raise Undecided(f"{PACEMAKER}: {opinion.reason}")
+            raise ManagerUndecided(f"{PACEMAKER}: {opinion.reason}")
         # The configuration names no members, so the view cannot know an array that is stopped.
         paths = {array, array.replace("/md/", "/md")}
         has_array = any(each.is_pool and not paths.isdisjoint(each.devices) for each in self._resources() or ())
         return PACEMAKER if opinion.objects or opinion.resource or has_array else ""
 
-    def of_pods(self) -> set[DevNum]:
+    def pod_devices(self) -> set[DevNum]:
         """List the devices that a driver has brought for the kubelet. It expects a local volume to be there."""
         try:
             return {each.dev for each in kubelet_mounts(self._root) if "local-volume" not in each.path}

@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from enforcer.boot.fstab.homes import Home
+from enforcer.boot.fstab.homes import HomeNote
 from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.model.disks.disk_facts import HOME, uses_in
 from enforcer.model.disks.resource import Mode
@@ -24,28 +24,31 @@ from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 
 IDLE, OPEN = 0, 1  # the ranks of a stack that has run without a use, and of a use without the lease
 _ALL = f"{HOME}all"
-_MOST = 200  # ranks of one node, of about 40 bytes each
+_MAX_RANKS = 200  # ranks of one node, of about 40 bytes each
 _ENTRY = re.compile(rf"{HOME}(\w+):([0-9]{{1,20}})")
 
 
-def entries(homes: Mapping[str, Home]) -> frozenset[str]:
+def entries(homes: Mapping[str, HomeNote]) -> frozenset[str]:
     """Make the entries that a node publishes."""
     ranks = [f"{HOME}{key}:{home.rank}" for key, home in sorted(homes.items())]
-    return frozenset([*ranks, _ALL] if len(ranks) <= _MOST else ranks[:_MOST])
+    return frozenset([*ranks, _ALL] if len(ranks) <= _MAX_RANKS else ranks[:_MAX_RANKS])
 
 
 def is_older_than_lease(leases: Iterable[Lease]) -> bool:
-    """Tell whether a stack ran before it got these leases. Only the lease of a request names its kind."""
+    """Return True if a stack ran before it got these leases.
+
+    Only the lease of a request names its kind.
+    """
     return not any("kind" in lease.facts for lease in leases)
 
 
-class Peers:
+class PeerRanks:
     """The records of the other nodes. Those that this machine has left under a former name do not count."""
 
     def __init__(self, records: Sequence[NodeRecord], me: Holder) -> None:
         self._me = me
         self._records = [each for each in records if self.is_other(each.holder)]
-        self._tell_all = {each.holder.node for each in self._records if _ALL in each.luns}
+        self._publish_all = {each.holder.node for each in self._records if _ALL in each.luns}
         self._ranks: dict[str, list[tuple[int, NodeRecord]]] = {}
         for record in self._records:
             for found in filter(None, map(_ENTRY.fullmatch, record.luns)):
@@ -63,12 +66,12 @@ class Peers:
         """Return the rank for a use under this token. The tokens of a new store begin below the old ranks."""
         return max(token, max(self.ranks(stack).values(), default=OPEN) + 1)
 
-    def unheard(self) -> list[str]:
+    def unpublished_nodes(self) -> list[str]:
         """Name the running nodes that have published nothing. sanlock drops a node's entries when it joins again."""
         return sorted(x.holder.node for x in self._records if x.live and (x.luns_unknown or not x.policy_digest))
 
     def later_user(
-        self, stack: HeldStack, home: Home, leases: Collection[HeldLease], grants: Mapping[str, tuple[str, int]]
+        self, stack: HeldStack, home: HomeNote, leases: Collection[HeldLease], grants: Mapping[str, tuple[str, int]]
     ) -> str:
         """Name a node that has used a stack since this one did, or return ""."""
         mine = (-home.rank, self._me.node)  # of equal ranks, the first name wins
@@ -77,8 +80,8 @@ class Peers:
             return min(higher)[1]
         writers = (x.lease for x in leases if x.lease.mode is not Mode.PR and self.is_other(x.lease.holder))
         users = [lease.holder.node for lease in writers if stack.meets(lease.resource)]
-        turns = (grants[lun] for lun in sorted(stack.own_luns) if lun in grants)
-        users += (node for node, token in turns if token > home.token and node != self._me.node)
+        last_grants = (grants[lun] for lun in sorted(stack.own_luns) if lun in grants)
+        users += (node for node, token in last_grants if token > home.token and node != self._me.node)
         for record in self._records if home.rank == IDLE else ():
             users += (record.holder.node for use in uses_in(record.luns) if stack.meets(use.resource))
-        return next((node for node in users if node not in self._tell_all), "")
+        return next((node for node in users if node not in self._publish_all), "")

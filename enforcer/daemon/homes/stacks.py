@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Divides what the hold keeps down into the stacks that one node runs at a time, and finds the running ones."""
+"""Divide what the hold keeps stopped into stacks that one node runs at a time.
+
+It also finds the running ones.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +11,19 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer.boot.fstab.layers import BCACHE, MD, VOLUME, Layer
+from enforcer.boot.fstab.layers import BCACHE, MD, VOLUME, HeldLayer
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.exposure import Exposure
+from enforcer.boot.hold.exposure import ExposureCheck
 from enforcer.boot.hold.lines import is_leased_whole
-from enforcer.boot.hold.listing import Listing, dashed
-from enforcer.boot.hold.md_settings import digits
-from enforcer.boot.hold.members import Kind, Metadata
-from enforcer.boot.hold.survey import Stack, Survey
+from enforcer.boot.hold.listing import HoldList, dashed
+from enforcer.boot.hold.md_settings import uuid_digits
+from enforcer.boot.hold.members import MemberKind, MemberMetadata
+from enforcer.boot.hold.survey import EnforcedStack, HoldSurvey
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks import volumes
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.storage.identity import names
-from enforcer.storage.lvm.metadata import Group, Volume
+from enforcer.storage.lvm.metadata import Volume, VolumeGroupMetadata
 
 POOLS = ("thin-pool", "vdo-pool")
 
@@ -32,12 +35,12 @@ class HeldStack:
     key: str  # the same on all nodes
     unit: str
     name: str
-    kind: Kind
+    kind: MemberKind
     members: frozenset[DevNum]
     disks: frozenset[ResourceId]  # of the members
     resources: frozenset[ResourceId]  # a node that runs it has leases on these
     own_luns: frozenset[str]  # that hold nothing else
-    layers: tuple[Layer, ...]  # that udev would start without the hold
+    layers: tuple[HeldLayer, ...]  # that udev would start without the hold
     has_line: bool  # that starts it at boot
     volumes: frozenset[str] = frozenset()  # GROUP/VOLUME
     device: str = ""  # the path of an md array, while it runs
@@ -48,16 +51,16 @@ class HeldStack:
         return (*sorted(groups), *sorted(f"lv:{name}" for name in self.volumes))
 
     def meets(self, resource: ResourceId) -> bool:
-        """Tell whether the lease of a resource is for a use of this stack, or of its disks."""
-        return not volumes.is_change(resource) and any(map(resource.meets, self.resources))
+        """Return True if the lease of a resource is for a use of this stack, or of its disks."""
+        return not volumes.is_change(resource) and any(map(resource.overlaps, self.resources))
 
     def running(self, devices: Catalogue, root: Path) -> list[Device]:
         """List its devices and all that lie on them, if it runs here."""
         above = {each.dev: each for dev in self.members for each in devices.above(dev)}
-        if self.kind is Kind.BCACHE:  # no device lies on a cache
+        if self.kind is MemberKind.BCACHE:  # no device lies on a cache
             registered = (dev for dev in self.members if (root / f"sys/dev/block/{dev}/bcache").exists())
             own = [known.device for dev in registered if (known := devices.known.get(dev))]
-        elif self.kind is Kind.MD:
+        elif self.kind is MemberKind.MD:
             own = [each for each in above.values() if each.name.startswith("md")]
         else:
             own = [each for each in above.values() if volumes.volume_name(each) in self.volumes]
@@ -65,10 +68,15 @@ class HeldStack:
         return [*own, *(x for x in above.values() if x.dev not in numbers and not numbers.isdisjoint(x.below))]
 
 
-class Stacks:
-    """The result of one look of the hold. ``of_lines``: the layers that lines start at boot. Not for the loop."""
+class HeldStacks:
+    """The held stacks in one snapshot of the hold.
 
-    def __init__(self, survey: Survey, listing: Listing, exposure: Exposure, of_lines: Iterable[Layer]) -> None:
+    ``of_lines`` are the layers that lines start at boot. Do not use it on the event loop.
+    """
+
+    def __init__(
+        self, survey: HoldSurvey, listing: HoldList, exposure: ExposureCheck, of_lines: Iterable[HeldLayer]
+    ) -> None:
         self._survey, self._listing, self._exposure = survey, listing, exposure
         self._of_lines = {each.name if each.kind == VOLUME else each.uuid for each in of_lines}
         self._parts: dict[str, set[ResourceId]] = {}  # by LUN
@@ -76,49 +84,53 @@ class Stacks:
             self._parts.setdefault(resource.lun, set()).add(resource)
         self.by_key = {each.key: each for stack in survey.stacks for each in self._divide(stack)}
         self._read = {str(x) for device in survey.on_disks if device.dev not in survey.unread for x in device.resources}
-        bare = (dev for dev, member in survey.members.items() if member.kind is Kind.LVM and not member.metadata)
-        new = (each.dev for each in survey.on_disks if not udev.record(survey.root, each.dev).properties)
+        bare = (dev for dev, member in survey.members.items() if member.kind is MemberKind.LVM and not member.metadata)
+        new = (each.dev for each in survey.on_disks if not udev.read_record(survey.root, each.dev).properties)
         self._unclear = {*map(str, self._disks({*bare, *new}))}
 
-    def show_all(self, disks: Collection[str], *, was_there: bool) -> bool:
-        """Tell whether a stack on these disks would be listed.
+    def would_list(self, disks: Collection[str], *, was_there: bool) -> bool:
+        """Return True if a stack on these disks would be listed.
 
-        A first look may come before that of udev, or miss metadata that another node is just writing.
+        A first scan may come before that of udev, or miss metadata that another node is just writing.
         """
         return self._read.issuperset(disks) and (was_there or self._unclear.isdisjoint(disks))
 
-    def _divide(self, stack: Stack) -> Iterator[HeldStack]:
+    def _divide(self, stack: EnforcedStack) -> Iterator[HeldStack]:
         if stack.metadata is not None:
             group = stack.metadata.group
             if is_leased_whole(self._survey, self._listing, stack):
-                yield self._of_volumes(stack, group, None, [*stack.enforced])
+                yield self._stack_of_volumes(stack, group, None, [*stack.enforced])
             else:
                 for base, tied in _by_base(stack.metadata, stack.active).items():
-                    yield self._of_volumes(stack, group, group.volumes[base], tied)
-        elif stack.kind is not Kind.LVM:
-            yield self._of_members(stack)
+                    yield self._stack_of_volumes(stack, group, group.volumes[base], tied)
+        elif stack.kind is not MemberKind.LVM:
+            yield self._stack_of_members(stack)
 
-    def _of_members(self, stack: Stack) -> HeldStack:
+    def _stack_of_members(self, stack: EnforcedStack) -> HeldStack:
         uuid, disks = next(iter(stack.members.values())).uuid, self._disks(stack.members)
-        named = (path for path, each in self._exposure.real_root.md.uuids.items() if digits(each) == digits(uuid))
+        named = (
+            path for path, each in self._exposure.real_root.md.uuids.items() if uuid_digits(each) == uuid_digits(uuid)
+        )
         path = next((each for each in named if each.startswith("/")), f"/dev/md/{stack.name}")
-        layer = Layer(MD, path, uuid) if stack.kind is Kind.MD else Layer(BCACHE, stack.name, uuid)
+        layer = HeldLayer(MD, path, uuid) if stack.kind is MemberKind.MD else HeldLayer(BCACHE, stack.name, uuid)
         return HeldStack(
             key=_key(uuid),
-            unit=digits(uuid) if stack.kind is Kind.MD else "bcache",  # a device appears only with its cache
+            unit=uuid_digits(uuid) if stack.kind is MemberKind.MD else "bcache",  # a device appears only with its cache
             name=stack.describe(),
             kind=stack.kind,
             members=frozenset(stack.members),
             disks=disks,
             resources=disks,
-            own_luns=self._filled(disks),
+            own_luns=self._exclusive_luns(disks),
             layers=(layer,) if self._exposure.udev_would_start(stack, []) else (),
             has_line=uuid in self._of_lines,
             device=self._path_of_array(stack),
         )
 
-    def _of_volumes(self, stack: Stack, group: Group, base: Volume | None, tied: list[Volume]) -> HeldStack:
-        """Without ``base``, the group is leased whole."""
+    def _stack_of_volumes(
+        self, stack: EnforcedStack, group: VolumeGroupMetadata, base: Volume | None, tied: list[Volume]
+    ) -> HeldStack:
+        """Build the stack of some volumes. Without ``base``, the group is leased whole."""
         labels = {dev: member.uuid.replace("-", "") for dev, member in stack.members.items()}
         places = {label: self._disks([dev]) for dev, label in labels.items()}
         parts = group.tied_to(tied)
@@ -133,12 +145,12 @@ class Stacks:
             key=_key(group.uuid + (base.uuid if base else "")),
             unit=group.uuid,
             name=f"the volume {group.name}/{base.name}" if base else f"the volume group {group.name}",
-            kind=Kind.LVM,
+            kind=MemberKind.LVM,
             members=frozenset(stack.members),
             disks=disks,
             resources=resources_of(parts, places) if base else disks,
-            own_luns=self._filled({disk for label in used - shared for disk in places.get(label, ())}),
-            layers=tuple(Layer(VOLUME, name, dashed(each.uuid)) for name, each in starting),
+            own_luns=self._exclusive_luns({disk for label in used - shared for disk in places.get(label, ())}),
+            layers=tuple(HeldLayer(VOLUME, name, dashed(each.uuid)) for name, each in starting),
             has_line=not self._of_lines.isdisjoint(named),
             volumes=frozenset(named),
         )
@@ -146,15 +158,15 @@ class Stacks:
     def _disks(self, members: Iterable[DevNum]) -> frozenset[ResourceId]:
         return frozenset(each for dev in members for each in self._survey.devices[dev].device.resources)
 
-    def _filled(self, disks: Collection[ResourceId]) -> frozenset[str]:
+    def _exclusive_luns(self, disks: Collection[ResourceId]) -> frozenset[str]:
         """Name the LUNs that have no other partition than these."""
         whole = (each for each in disks if not volumes.is_volume(each))
         return frozenset(each.lun for each in whole if self._parts.get(each.lun, set()).issubset(disks))
 
-    def _path_of_array(self, stack: Stack) -> str:
-        for array in self._survey.arrays if stack.kind is Kind.MD else ():
+    def _path_of_array(self, stack: EnforcedStack) -> str:
+        for array in self._survey.arrays if stack.kind is MemberKind.MD else ():
             if "p" not in array.name and not stack.members.keys().isdisjoint(array.below):
-                name = udev.record(self._survey.root, array.dev).properties.get("MD_DEVNAME")
+                name = udev.read_record(self._survey.root, array.dev).properties.get("MD_DEVNAME")
                 return f"/dev/md/{name}" if name else array.path
         return ""
 
@@ -162,14 +174,14 @@ class Stacks:
 def resources_of(parts: Iterable[Volume], places: dict[str, frozenset[ResourceId]]) -> frozenset[ResourceId]:
     """Name the leases of these volumes. ``places``: the resources of each physical volume, by its UUID."""
     return frozenset(
-        volumes.inside(disk, volumes.VOLUME + names.sanitise(part.uuid))
+        volumes.child_resource(disk, volumes.VOLUME + names.sanitise(part.uuid))
         for part in parts
         for label in part.disks()
         for disk in places.get(label, ())
     )
 
 
-def _by_base(metadata: Metadata, active: Iterable[Volume]) -> dict[str, list[Volume]]:
+def _by_base(metadata: MemberMetadata, active: Iterable[Volume]) -> dict[str, list[Volume]]:
     """Sort volumes by the name of their pool or origin, which outlasts the others. A mirror is its own base."""
     group = metadata.group
     origins = {

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the services that a boot may put after a stack. Nothing here is for the loop."""
+"""Find the services that a boot may order after a stack. Do not call this on the event loop."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from pathlib import Path
 
 from enforcer.boot.fstab import essential
 from enforcer.boot.fstab.homes import SERVICE
-from enforcer.linux.distribution import text_of
-from enforcer.linux.systemd import Systemd
+from enforcer.linux.distribution import read_text_or_empty
+from enforcer.linux.systemd import SystemdBus
 
-_OF_SYSTEM = re.compile(r"^(?:0:|[0-9]+:name=systemd):(?:/[^/\n]+\.slice)+/([^/\n]+)", re.MULTILINE)
+_SYSTEM_UNIT = re.compile(r"^(?:0:|[0-9]+:name=systemd):(?:/[^/\n]+\.slice)+/([^/\n]+)", re.MULTILINE)
 _ANSWER_S = 3.0
 
 
-class Users:
+class StackUsers:
     def __init__(self, root: Path) -> None:
         self._root = root
 
@@ -27,14 +27,17 @@ class Users:
         found = set()
         for pid in processes:
             with contextlib.suppress(OSError):  # it has ended
-                found.update(_OF_SYSTEM.findall(text_of(self._root / f"proc/{pid}/cgroup")))
+                found.update(_SYSTEM_UNIT.findall(read_text_or_empty(self._root / f"proc/{pid}/cgroup")))
         return set(filter(SERVICE.fullmatch, found))
 
-    def may_wait(self, services: Collection[str]) -> set[str]:
-        """Leave out those that the network, the store, the cluster manager or a login needs. Raises OSError."""
+    def deferrable(self, services: Collection[str]) -> set[str]:
+        """Select the services that may wait for a stack. Raises OSError.
+
+        It leaves out those that the network, the store, the cluster manager or a login needs.
+        """
         if not services:
             return set()
         kubelet = essential.has_kubelet(self._root)
-        with contextlib.closing(Systemd(_ANSWER_S, self._root)) as systemd:
+        with contextlib.closing(SystemdBus(_ANSWER_S, self._root)) as systemd:
             before = functools.cache(lambda unit: systemd.get(unit, "Before") or ())
             return {each for each in services if not essential.is_essential(each, before, kubelet=kubelet)}

@@ -10,52 +10,55 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
-from enforcer.boot.fstab.homes import Home
-from enforcer.boot.fstab.layers import MD, Layer
+from enforcer.boot.fstab.homes import HomeNote
+from enforcer.boot.fstab.layers import MD, HeldLayer
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.homes.managers import Managers, Undecided
-from enforcer.daemon.homes.ranks import Peers
+from enforcer.daemon.homes.managers import ManagerUndecided, StackManagers
+from enforcer.daemon.homes.ranks import PeerRanks
 from enforcer.daemon.homes.stacks import HeldStack
-from enforcer.daemon.homes.tracker import Tracker
+from enforcer.daemon.homes.tracker import HomeTracker
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.stores.claims import may_take_over, refusal
-from enforcer.stores.interface import Telling, look
+from enforcer.stores.claims import make_refusal, may_take_over
+from enforcer.stores.interface import StoreReader, read_snapshot
 from enforcer.util.errors import StoreUnavailable
 
 STORE, DISKS, MANAGER, PEER, NOTHING = "store", "disks", "manager", "peer", "nothing"  # for which the boot waits
 _DISKS_S = 90.0  # systemd's default limit for a device
 _DAY_S = 86_400.0
-_UNHEARD_S = 60.0
+_UNPUBLISHED_S = 60.0
 _ANSWER_S = 10.0
 _HOLDER_S = 15.0  # a probe or a command of LVM lets go by then
 
 
-class Verdict(NamedTuple):
-    """Start the ``layers``, or ask again while there is a ``wait``. Otherwise the stack stays down for ``why``."""
+class StartVerdict(NamedTuple):
+    """The answer for one stack at boot.
+
+    Start the ``layers``, or ask again while there is a ``wait``. Otherwise the stack stays down for ``why``.
+    """
 
     why: str = ""
     wait: str = ""
-    layers: tuple[Layer, ...] = ()
+    layers: tuple[HeldLayer, ...] = ()
 
 
-class Verdicts:
-    """``look_again`` asks the hold for a look."""
+class HomeStackVerb:
+    """Handler of the verb ``home-stack``. ``refresh_hold`` requests a new snapshot of the hold."""
 
     def __init__(
         self,
-        tracker: Tracker,
+        tracker: HomeTracker,
         client: LeaseClient,
-        state: StoreState,
+        state: StoreHealth,
         peer_uses: PeerUses,
-        managers: Managers,
-        look_again: Callable[[], Awaitable[None]],
+        managers: StackManagers,
+        refresh_hold: Callable[[], Awaitable[None]],
     ) -> None:
         self._tracker, self._client, self._state = tracker, client, state
-        self._peer_uses, self._managers, self._look_again = peer_uses, managers, look_again
+        self._peer_uses, self._managers, self._refresh_hold = peer_uses, managers, refresh_hold
         self._names: dict[str, dict[str, str]] = {}  # by unit and key; a round may forget a stack before its unit asks
         for key, home in tracker.homes.items():
             self._names.setdefault(home.unit, {})[key] = home.name
@@ -66,104 +69,108 @@ class Verdicts:
         names = self._names.get(str(request.get("unit")), {})
         absent = (key for key in names if key in self._tracker.homes and key not in self._tracker.stacks)
         if self._state.adopted and any(self._waited_s(key, DISKS) < _DISKS_S for key in absent):
-            await self._look_again()
-        seen = _Seen(self._client)
-        verdicts = await asyncio.gather(*(self._judge(key, seen) for key in names))
+            await self._refresh_hold()
+        store_read = _LazyStoreRead(self._client)
+        verdicts = await asyncio.gather(*(self._judge(key, store_read) for key in names))
         await self._tracker.write()
         return {"stacks": [{"name": x, **each._asdict()} for x, each in zip(names.values(), verdicts, strict=True)]}
 
-    def _waited_s(self, key: str, what: str) -> float:
+    def _waited_s(self, key: str, cause: str) -> float:
         now_s = asyncio.get_running_loop().time()
-        return now_s - self._since_s.setdefault((key, what), now_s)
+        return now_s - self._since_s.setdefault((key, cause), now_s)
 
-    async def _judge(self, key: str, seen: _Seen) -> Verdict:
+    async def _judge(self, key: str, store_read: _LazyStoreRead) -> StartVerdict:
         tracker = self._tracker
         if (home := tracker.homes.get(key)) is None:
-            return Verdict(tracker.given_up.get(key, "this node is not its home"))
+            return StartVerdict(tracker.given_up.get(key, "this node is not its home"))
         if home.boot_id == self._client.me.boot_id or key in tracker.running() or not home.starts:
-            return Verdict()
+            return StartVerdict()
         if home.manager:
-            return Verdict(f"{home.manager} manages it")
-        if trouble := self._state.trouble or ("" if self._state.adopted else "it has not answered yet"):
-            return Verdict(f"the lease store: {trouble}", STORE)
+            return StartVerdict(f"{home.manager} manages it")
+        if problem := self._state.error or ("" if self._state.adopted else "it has not answered yet"):
+            return StartVerdict(f"the lease store: {problem}", STORE)
         if (stack := tracker.stacks.get(key)) is None:
-            return self._without_disks(key, home)
-        if denied := self._client.may_not_ask({each.lun for each in stack.disks}):
-            return Verdict(denied.reason)
+            return self._judge_missing_disks(key, home)
+        if denied := self._client.check_store_scope({each.lun for each in stack.disks}):
+            return StartVerdict(denied.reason)
         try:
-            if manager := await self._managers.of(stack, home.device):
+            if manager := await self._managers.manager_of(stack, home.device):
                 tracker.change(key, home._replace(manager=manager))
-                return Verdict(f"{manager} manages it")
-            return await self._by_store(stack, home, await seen.now())
-        except Undecided as error:
-            return Verdict(str(error), MANAGER)
+                return StartVerdict(f"{manager} manages it")
+            return await self._judge_by_store(stack, home, await store_read.read())
+        except ManagerUndecided as error:
+            return StartVerdict(str(error), MANAGER)
         except StoreUnavailable as error:
-            return Verdict(f"the lease store: {error}", STORE)
+            return StartVerdict(f"the lease store: {error}", STORE)
 
-    def _without_disks(self, key: str, home: Home) -> Verdict:
-        """udev would start it whenever they come. But a LUN that was taken away must not delay each boot."""
+    def _judge_missing_disks(self, key: str, home: HomeNote) -> StartVerdict:
+        """Judge a stack whose disks are missing.
+
+        udev would start it whenever they come. But a LUN that was taken away must not delay each boot.
+        """
         waited_s = self._waited_s(key, DISKS)
         if waited_s >= _DAY_S:
             return self._give_up(key, "its disks have been missing for a day")
         if waited_s >= _DISKS_S:
             self._tracker.change(key, home._replace(missed=True))
-        return Verdict("its disks", NOTHING if home.missed else DISKS)
+        return StartVerdict("its disks", NOTHING if home.missed else DISKS)
 
-    async def _by_store(self, stack: HeldStack, home: Home, now: _Store) -> Verdict:
+    async def _judge_by_store(self, stack: HeldStack, home: HomeNote, now: _StoreContents) -> StartVerdict:
         key, peers = stack.key, now.peers
         if node := peers.later_user(stack, home, now.leases, now.grants):
             return self._give_up(key, f"{node} has used it last")
         held = [x for x in now.leases if stack.meets(x.lease.resource) and not self._client.is_mine(x)]
         others = tuple(x for x in held if peers.is_other(x.lease.holder) and not _is_gone_reader(x))
         if others:
-            return self._when_held(stack, others, peers)
+            return self._judge_held(stack, others, peers)
         if own := tuple(x for x in held if not may_take_over(x)):  # of an earlier boot, whose end is not proven
-            stranded = refusal(own)
-            return Verdict(f"its lease: {stranded.reason}; {stranded.remedy}", NOTHING)
-        if denied := await self._peer_uses.against(stack.resources, Mode.EX, _ANSWER_S, granted=False):
+            stranded = make_refusal(own)
+            return StartVerdict(f"its lease: {stranded.reason}; {stranded.remedy}", NOTHING)
+        if denied := await self._peer_uses.check(stack.resources, Mode.EX, _ANSWER_S, granted=False):
             if not denied.users:
-                return Verdict(f"its lease: {denied.reason}", NOTHING)
-            return Verdict(denied.reason, PEER if self._waited_s(key, PEER) < _HOLDER_S else "")
-        if peers.unheard() and self._waited_s(key, "unheard") < _UNHEARD_S:
-            return Verdict(f"the report of {', '.join(peers.unheard())}", PEER)
+                return StartVerdict(f"its lease: {denied.reason}", NOTHING)
+            return StartVerdict(denied.reason, PEER if self._waited_s(key, PEER) < _HOLDER_S else "")
+        if peers.unpublished_nodes() and self._waited_s(key, "unheard") < _UNPUBLISHED_S:
+            return StartVerdict(f"the report of {', '.join(peers.unpublished_nodes())}", PEER)
         named = (each._replace(name=home.device or each.name) if each.kind == MD else each for each in stack.layers)
-        return Verdict(layers=tuple(named))
+        return StartVerdict(layers=tuple(named))
 
-    def _when_held(self, stack: HeldStack, held: tuple[HeldLease, ...], peers: Peers) -> Verdict:
+    def _judge_held(self, stack: HeldStack, held: tuple[HeldLease, ...], peers: PeerRanks) -> StartVerdict:
         holder = held[0].lease.holder.node
         if all(each.liveness is Liveness.LIVE for each in held) and self._waited_s(stack.key, PEER) < _HOLDER_S:
-            return Verdict(f"the lease that {holder} holds", PEER)
+            return StartVerdict(f"the lease that {holder} holds", PEER)
         # The ranks say more than the lease of a reader, or of a node that only runs the stack since before the gate.
         if holder in peers.ranks(stack) or all(each.lease.mode is Mode.PR for each in held):
-            return Verdict(f"{holder} holds it")
+            return StartVerdict(f"{holder} holds it")
         return self._give_up(stack.key, f"{holder} holds it")
 
-    def _give_up(self, key: str, why: str) -> Verdict:
+    def _give_up(self, key: str, why: str) -> StartVerdict:
         self._tracker.give_up(key, why)
-        return Verdict(why)
+        return StartVerdict(why)
 
 
-class _Store(NamedTuple):
-    peers: Peers
+class _StoreContents(NamedTuple):
+    peers: PeerRanks
     leases: tuple[HeldLease, ...]
     grants: Mapping[str, tuple[str, int]]
 
 
-class _Seen:
-    """One look at the whole store for all stacks of a question, if any needs it."""
+class _LazyStoreRead:
+    """One read of the whole store for all stacks of a request, made only if one needs it."""
 
     def __init__(self, client: LeaseClient) -> None:
         self._client = client
-        self._turn = asyncio.Lock()
-        self._found: _Store | None = None
+        self._lock = asyncio.Lock()
+        self._found: _StoreContents | None = None
 
-    async def now(self) -> _Store:
-        """Raises StoreUnavailable."""
-        async with self._turn:
+    async def read(self) -> _StoreContents:
+        """Read the store once, and return the result. Raises StoreUnavailable."""
+        async with self._lock:
             if self._found is None:
-                told: Telling = await look(self._client.store)
-                leases, grants = await told.leases(), await told.last_grants()  # first: a rank comes after its lease
-                self._found = _Store(Peers(await told.nodes(), self._client.me), leases, grants)
+                reader: StoreReader = await read_snapshot(self._client.store)
+                # First: a rank comes after its lease.
+                leases, grants = await reader.leases(), await reader.last_grants()
+                self._found = _StoreContents(PeerRanks(await reader.nodes(), self._client.me), leases, grants)
             return self._found
 
 

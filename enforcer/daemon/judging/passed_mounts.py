@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.reporting.recorder import Recorder
+from enforcer.daemon.reporting.recorder import AuditRecorder
 from enforcer.daemon.requests import callers
 from enforcer.kernel.abi import EventFlag, EventKind
 from enforcer.kernel.events import KernelEvent
@@ -27,33 +27,33 @@ _END_S = 35.0  # the end of a mount may never be told; this is longer than any q
 
 
 class PassedMounts:
-    """Hears the kernel's events, on the loop."""
+    """Records the passed mounts from the kernel's events, on the loop."""
 
-    def __init__(self, devices: Devices, policy: CurrentPolicy, recorder: Recorder, store_name: str) -> None:
+    def __init__(self, devices: Devices, policy: CurrentPolicy, recorder: AuditRecorder, store_name: str) -> None:
         self._devices = devices
         self._policy = policy
         self._recorder = recorder
         self._store_name = store_name
-        self._under_way: dict[int, asyncio.TimerHandle] = {}
+        self._timers: dict[int, asyncio.TimerHandle] = {}
         self._events: dict[int, KernelEvent] = {}
 
-    def hear(self, event: KernelEvent) -> None:
+    def on_kernel_event(self, event: KernelEvent) -> None:
         """Keep a mount that has passed, and record it at its end."""
         if event.kind is EventKind.PASSED:
             self._events[event.intent] = event
             loop = asyncio.get_running_loop()
-            self._under_way[event.intent] = loop.call_later(_END_S, self._end, event.intent, event.dev)
+            self._timers[event.intent] = loop.call_later(_END_S, self._record, event.intent, event.dev)
         elif event.kind is EventKind.MOUNT_DONE and event.intent in self._events:
-            self._end(event.intent, event.dev if EventFlag.PASSED in event.flags else None)
+            self._record(event.intent, event.dev if EventFlag.PASSED in event.flags else None)
 
     def close(self) -> None:
-        """Record the mounts that are under way. The next daemon hears only of their ends."""
+        """Record the mounts that are under way. The next daemon receives only their ends."""
         for number, event in list(self._events.items()):
-            self._end(number, event.dev)
+            self._record(number, event.dev)
 
-    def _end(self, number: int, dev: DevNum | None) -> None:
-        """``dev``: None if the mount has another record."""
-        self._under_way.pop(number).cancel()
+    def _record(self, number: int, dev: DevNum | None) -> None:
+        """Record a mount that has ended. ``dev`` is None if the mount has another record."""
+        self._timers.pop(number).cancel()
         event = self._events.pop(number)
         passed = event.passed
         if dev is None or passed is None:
@@ -82,11 +82,11 @@ class PassedMounts:
             dev=dev if dev.to_kernel() else None,
             device=known.device if known else None,
         )
-        build = self._recorder.noticed_program(passed.exe, passed.exe_ino, passed.exe_bytes)
-        self._recorder.verdict(intent, self._verdict(intent), extra=build)
+        build = self._recorder.prefetch_program(passed.exe, passed.exe_ino, passed.exe_bytes)
+        self._recorder.record_verdict(intent, self._verdict(intent), extra=build)
 
     def _verdict(self, intent: Intent) -> Verdict:
-        """A permit with the policy's reason, unless the device or the policy has changed since."""
+        """Build a permit with the policy's reason, unless the device or the policy has changed since."""
         policy = self._policy.now
         reason = "the kernel knew its source as a local disk"
         verdict = Verdict(Effect.PERMIT, 0, Source.GUARD, reason, generation=policy.generation, store=self._store_name)

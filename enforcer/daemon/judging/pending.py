@@ -16,10 +16,10 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Protocol
 
-from enforcer.daemon.judging.answer_in_time import AnswerInTime
+from enforcer.daemon.judging.answer_in_time import DeadlineJudge
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests import callers
-from enforcer.daemon.requests.request import Entry, Request
+from enforcer.daemon.requests.request import AskEntry, Request
 from enforcer.daemon.requests.stages.self_test import is_self_test
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
@@ -29,24 +29,24 @@ from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 ABANDONED_S = 3.0  # a caller that runs on after a signal and does not come back within this has given up
-TELL_S = 0.25  # how long a refused caller is kept so that it can be told why
+NOTIFY_S = 0.25  # how long a refused caller is kept so that it can be told why
 STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached anew
 KEPT_NS = 60_000_000_000  # how long a verdict waits for a caller that is stopped or frozen
 LOADS_NS = 1_000_000_000  # for so long, the table loads of one program share one reading of its build id
-_MOST_LATE = 1024
-COUNTED = {Effect.PERMIT: "permits", Effect.REFUSE: "refusals", Effect.WOULD_REFUSE: "would_refuse"}
+_MAX_LATE = 1024
+COUNTER_NAMES = {Effect.PERMIT: "permits", Effect.REFUSE: "refusals", Effect.WOULD_REFUSE: "would_refuse"}
 
 
-class Recorder(Protocol):
+class VerdictRecorder(Protocol):
     """Writes the audit log."""
 
-    def noticed(self, tid: int) -> object:
-        """Begin to read what the record needs of a caller, while it surely waits."""
+    def prefetch_caller(self, tid: int) -> object:
+        """Start reading what the record needs of a caller, while it surely waits."""
 
-    def verdict(self, intent: Intent, verdict: Verdict, began: int | None, extra: object) -> Future[bool] | None:
-        """Write the record. The future is done when the caller was told.
+    def record_verdict(self, intent: Intent, verdict: Verdict, began: int | None, extra: object) -> Future[bool] | None:
+        """Write the record. The future is done when the caller has been notified.
 
-        ``began``: start of the caller in ticks after boot; ``extra``: what :meth:`noticed` gave.
+        ``began``: start of the caller in ticks after boot. ``extra``: the result of :meth:`prefetch_caller`.
         """
 
 
@@ -56,9 +56,9 @@ class PendingRequests:
     def __init__(
         self,
         tables: Tables,
-        judge: AnswerInTime,
+        judge: DeadlineJudge,
         leases: Leases,
-        recorder: Recorder,
+        recorder: VerdictRecorder,
         answer: Callable[[int, bytes], None],
     ) -> None:
         self._tables, self._judge, self._leases = tables, judge, leases
@@ -66,79 +66,85 @@ class PendingRequests:
         self._by_key: dict[tuple[object, ...], Request] = {}
         self._by_read: dict[int, Request] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._loader: tuple[object, int, object] = None, 0, None  # who has loaded a table last, when, and its look
+        self._last_loader: tuple[object, int, object] = None, 0, None  # who has loaded a table last, when, and its look
         self.late: dict[int, Verdict] = {}  # left to the kernel, by the number under which its event will come
         self.counts = {"asks": 0, "joined": 0, "permits": 0, "refusals": 0, "would_refuse": 0}
 
-    def asked(self, tid: int, read: int) -> None:
-        """A gate holds thread ``tid``, which waits for the answer to this read."""
+    def on_ask(self, tid: int, read: int) -> None:
+        """Start or rejoin the request of thread ``tid``, which a gate holds until this read is answered."""
         raw = self._tables.asks.get(tid)
         if raw is None:
             log.error("somebody read the anchor's attribute without a request (tid %d)", tid)
             self._answer(read, b"")  # too short to be a verdict: no answer
             return
         try:
-            entry = Entry.of(raw)
+            entry = AskEntry.from_kernel(raw)
         except ValueError:
             self._answer(read, b"")
             return
         request = self._by_key.get(entry.key)
         if request is None:
-            self._begin(entry, read, raw.nonce)
+            self._start_request(entry, read, raw.nonce)
         else:
-            self._join(request, entry, read, raw.nonce)
+            self._rejoin(request, entry, read, raw.nonce)
 
-    def _begin(self, entry: Entry, read: int, nonce: int) -> None:
-        request = Request.of(entry)
+    def _start_request(self, entry: AskEntry, read: int, nonce: int) -> None:
+        request = Request.from_entry(entry)
         if not is_self_test(request):  # which is neither counted nor recorded
             self.counts["asks"] += 1
-            request.noticed = self._noticed(request)
+            request.prefetched = self._prefetch_caller(request)
         request.read, request.nonce = read, nonce
         self._by_key[entry.key] = self._by_read[read] = request
-        self._start(self._judged(request))
+        self._spawn(self._judge_and_reply(request))
 
-    def _noticed(self, request: Request) -> object:
-        """Have the recorder look at the caller; once in a while is enough for a program that loads many tables."""
-        entry, (who, at_ns, noticed) = request.entry, self._loader
+    def _prefetch_caller(self, request: Request) -> object:
+        """Have the recorder read the caller's facts.
+
+        Once in a while is enough for a program that loads many tables.
+        """
+        entry, (loader, at_ns, prefetched) = request.entry, self._last_loader
         if entry.op is not abi.Op.FILE_IOCTL:
-            return self._recorder.noticed(entry.tid)
-        if who != (entry.start_ns, request.caller) or entry.asked_ns - at_ns > LOADS_NS:
-            noticed = self._recorder.noticed(entry.tid)
-            self._loader = (entry.start_ns, request.caller), entry.asked_ns, noticed
-        return noticed
+            return self._recorder.prefetch_caller(entry.tid)
+        if loader != (entry.start_ns, request.caller) or entry.asked_ns - at_ns > LOADS_NS:
+            prefetched = self._recorder.prefetch_caller(entry.tid)
+            self._last_loader = (entry.start_ns, request.caller), entry.asked_ns, prefetched
+        return prefetched
 
-    def _join(self, request: Request, entry: Entry, read: int, nonce: int) -> None:
-        """The caller is back, in a new read. What was decided for it meanwhile holds for a while."""
+    def _rejoin(self, request: Request, entry: AskEntry, read: int, nonce: int) -> None:
+        """Attach a caller that is back, in a new read, to its request.
+
+        A verdict that was reached meanwhile holds for a while.
+        """
         self.counts["joined"] += 1
-        request.asked_as = entry.number
+        request.restart_number = entry.number
         log.debug("request %d: its caller is back", request.number)
-        request.read, request.nonce, request.left_ns = read, nonce, None
+        request.read, request.nonce, request.interrupted_ns = read, nonce, None
         self._by_read[read] = request
         if request.verdict is None:
             return
         if boot_ns() - request.verdict_ns > STALE_NS:
             request.verdict = None  # a permit does not keep; it is still the same request and the same record
             request.entry = entry  # with a deadline of its own
-            self._start(self._judged(request))
+            self._spawn(self._judge_and_reply(request))
         else:
-            self._start(self._reply(request))
+            self._spawn(self._reply(request))
 
-    def interrupted(self, read: int) -> None:
-        """The caller has a signal to handle. Its read has ended, its request stays."""
+    def on_interrupt(self, read: int) -> None:
+        """Handle a caller that a signal has interrupted. Its read has ended, but its request stays."""
         request = self._by_read.pop(read, None)
         if request is None:
             return
         log.debug("request %d: a signal has taken its caller away", request.number)
-        request.read, request.left_ns = None, boot_ns()
-        self._start(self._watch_left(request, request.left_ns))
+        request.read, request.interrupted_ns = None, boot_ns()
+        self._spawn(self._watch_interrupted(request, request.interrupted_ns))
 
-    def waiting(self) -> int:
-        """How many callers wait now."""
+    def waiting_count(self) -> int:
+        """Return the number of callers that wait now."""
         return len(self._by_read)
 
-    def longest_waiting(self, most: int) -> list[Request]:
-        """The requests of so many callers that wait now."""
-        return sorted((r for r in self._by_read.values() if not is_self_test(r)), key=lambda r: r.asked_ns)[:most]
+    def longest_waiting(self, limit: int) -> list[Request]:
+        """Return the requests of the ``limit`` callers that have waited longest."""
+        return sorted((r for r in self._by_read.values() if not is_self_test(r)), key=lambda r: r.asked_ns)[:limit]
 
     async def close(self) -> None:
         """Stop all work. The callers that wait get no answer at once, as they would from a dead daemon."""
@@ -149,17 +155,17 @@ class PendingRequests:
         while self._by_read:
             self._answer(self._by_read.popitem()[0], b"")
 
-    def _start(self, work: Coroutine[object, object, None]) -> None:
+    def _spawn(self, work: Coroutine[object, object, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _judged(self, request: Request) -> None:
+    async def _judge_and_reply(self, request: Request) -> None:
         verdict = request.verdict = await self._judge.verdict(request)
         request.verdict_ns = boot_ns()
         if not is_self_test(request) and not verdict.left_to_kernel:
-            self.counts[COUNTED[verdict.effect]] += 1
-        if request.left_ns is not None and not callers.alive(request.entry.tid, request.caller_began):
+            self.counts[COUNTER_NAMES[verdict.effect]] += 1
+        if request.interrupted_ns is not None and not callers.is_alive(request.entry.tid, request.caller_start_ticks):
             self._forget(request)
         elif request.read is not None:
             await self._reply(request)
@@ -171,12 +177,12 @@ class PendingRequests:
             return
         if not request.recorded and verdict.final:
             request.recorded = True
-            await self._record_and_tell(request, verdict)
+            await self._record_and_notify(request, verdict)
         if request.read != read:
             return  # interrupted meanwhile: whoever comes back is answered then
         op, flag = request.entry.op, abi.ReplyFlag
-        told = op is abi.Op.SB_MOUNT or (op is abi.Op.PARTITION and verdict.token)
-        dev = request.found.dev if told else None
+        has_dev = op is abi.Op.SB_MOUNT or (op is abi.Op.PARTITION and verdict.token)
+        dev = request.resolved.dev if has_dev else None
         reply = abi.Reply(
             nonce=request.nonce,
             intent=request.number,
@@ -190,52 +196,58 @@ class PendingRequests:
         self._by_read.pop(read, None)
         self._by_key.pop(request.entry.key, None)
         if verdict.left_to_kernel:
-            self.late[request.asked_as or request.number] = verdict
-            if len(self.late) > _MOST_LATE:
+            self.late[request.restart_number or request.number] = verdict
+            if len(self.late) > _MAX_LATE:
                 del self.late[next(iter(self.late))]
         self._answer(read, b"" if verdict.left_to_kernel else bytes(reply))
 
-    async def _record_and_tell(self, request: Request, verdict: Verdict) -> None:
-        """Nothing that goes wrong with a record may keep a caller from its answer."""
+    async def _record_and_notify(self, request: Request, verdict: Verdict) -> None:
+        """Record the verdict, and wait briefly until the caller is notified.
+
+        No error with a record may keep a caller from its answer.
+        """
         try:
-            told = self._record(request, request.intent, verdict)
-            if told is not None:
-                await asyncio.wait({asyncio.wrap_future(told)}, timeout=TELL_S)
+            notified = self._record(request, request.intent, verdict)
+            if notified is not None:
+                await asyncio.wait({asyncio.wrap_future(notified)}, timeout=NOTIFY_S)
         except Exception:
             log.exception("request %d could not be recorded", request.number)
 
     def _record(self, request: Request, intent: Intent, verdict: Verdict) -> Future[bool] | None:
         if request.entry.op is abi.Op.FILE_OPEN:
-            self._leases.taking.permit_over(request.number)  # the file is counted since before it was asked for
-        return self._recorder.verdict(intent, verdict, request.caller_began, request.noticed)
+            self._leases.taking.end_permit(request.number)  # the file is counted since before it was asked for
+        return self._recorder.record_verdict(intent, verdict, request.caller_start_ticks, request.prefetched)
 
-    async def _watch_left(self, request: Request, left_ns: int) -> None:
+    async def _watch_interrupted(self, request: Request, left_ns: int) -> None:
         """Drop the request once its caller is dead, or runs on without coming back. ``left_ns``: when it left."""
         stopped_ns = left_ns
         while True:
             await asyncio.sleep(0.1)
-            if request.left_ns != left_ns:
+            if request.interrupted_ns != left_ns:
                 return  # it came back
             now_ns, tid = boot_ns(), request.entry.tid
-            if _stopped(tid):
+            if _is_stopped(tid):
                 stopped_ns = now_ns
             abandoned = now_ns - stopped_ns > ABANDONED_S * 1e9 or now_ns - left_ns > KEPT_NS
-            if abandoned or not callers.alive(tid, request.caller_began):
+            if abandoned or not callers.is_alive(tid, request.caller_start_ticks):
                 self._forget(request)
                 return
 
     def _forget(self, request: Request) -> None:
         if self._by_key.pop(request.entry.key, None) is None:
             return
-        request.left_ns = None
-        self._leases.taking.permit_over(request.number)
+        request.interrupted_ns = None
+        self._leases.taking.end_permit(request.number)
         if not request.recorded:
-            intent = request.intent if request.verdict else request.intent_as_told  # the stages are still at work
-            self._record(request, intent, self._judge.caller_gone(request))
+            intent = request.intent if request.verdict else request.unresolved_intent  # the stages are still at work
+            self._record(request, intent, self._judge.caller_gone_verdict(request))
 
 
-def _stopped(tid: int) -> bool:
-    """True if a task is stopped, traced or frozen and so cannot come back by itself (proc(5), field 3 of stat)."""
+def _is_stopped(tid: int) -> bool:
+    """Return True if a task is stopped, traced or frozen, and so cannot come back by itself.
+
+    See proc(5), field 3 of stat.
+    """
     try:
         if process.stat(tid).state in ("T", "t"):
             return True

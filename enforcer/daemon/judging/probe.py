@@ -17,41 +17,44 @@ from pathlib import Path
 
 from enforcer.kernel import hooks
 from enforcer.kernel.selftest import PHANTOM, PHANTOM_PATH
-from enforcer.kernel.selftest.ways import WAYS, Absent, Subject
+from enforcer.kernel.selftest.ways import ACCESS_METHODS, MethodUnavailable, SelfTestTarget
 from enforcer.util.errors import REPORT_IT, EnforcerError, PrerequisiteMissing
 
-WITHIN_S = 30
-_LOOK_S = 0.02
+TIMEOUT_S = 30
+_POLL_S = 0.02
 _HINT = f"enforcer doctor; {REPORT_IT}"
 
 
-def _holes() -> list[str]:
+def _find_holes() -> list[str]:
     node, found = Path(PHANTOM_PATH), []
     loaded = Path("/proc/filesystems").read_bytes().split()
     fstype = next((name for name in (b"ext4", b"xfs", b"vfat") if name in loaded), b"ext4")
     node.unlink(missing_ok=True)
     os.mknod(node, stat.S_IFBLK | 0o600, os.makedev(*PHANTOM))
     try:
-        for way in (way for way in WAYS if way.short):
-            with contextlib.suppress(Absent):
-                if (number := way.tried(Subject(bytes(node), PHANTOM, fstype, b"/"))) != way.errno:
-                    found.append(f"{way.name} is not judged ({errno.errorcode.get(number, number)})")
+        for method in (method for method in ACCESS_METHODS if method.at_startup):
+            with contextlib.suppress(MethodUnavailable):
+                if (number := method.attempt(SelfTestTarget(bytes(node), PHANTOM, fstype, b"/"))) != method.errno:
+                    found.append(f"{method.name} is not judged ({errno.errorcode.get(number, number)})")
     finally:
         node.unlink()
     return found
 
 
-async def drive(programs: Collection[str]) -> None:
-    """``programs``: those in force. Raises EnforcerError for a hole or without an answer, and OSError."""
-    trying = asyncio.ensure_future(asyncio.to_thread(_holes))
+async def run_self_test(programs: Collection[str]) -> None:
+    """Run the self-test. ``programs`` are those in force.
+
+    Raises EnforcerError for a hole or without an answer, and OSError.
+    """
+    trying = asyncio.ensure_future(asyncio.to_thread(_find_holes))
     try:
-        for _ in range(round(WITHIN_S / _LOOK_S)):  # not by the clock: a busy node may keep us from running
-            if (await asyncio.wait({trying}, timeout=_LOOK_S))[0]:
+        for _ in range(round(TIMEOUT_S / _POLL_S)):  # not by the clock: a busy node may keep us from running
+            if (await asyncio.wait({trying}, timeout=_POLL_S))[0]:
                 break
         async with asyncio.timeout(0):
             holes = await trying
     except TimeoutError as late:
-        raise EnforcerError(f"the self-test got no answer within {WITHIN_S} s", hint=_HINT) from late
+        raise EnforcerError(f"the self-test got no answer within {TIMEOUT_S} s", hint=_HINT) from late
     detached = [f"{hook.program} is not attached" for hook in hooks.plan().attach if hook.program not in programs]
     if holes or detached:
         kind = PrerequisiteMissing if detached else EnforcerError  # with all programs, another start may go better

@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.reporting.recorder import Recorder
+from enforcer.daemon.reporting.recorder import AuditRecorder
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.intent import Effect
-from enforcer.settings import Paths
+from enforcer.settings import PathSettings
 from enforcer.util.errors import UsageError
 
 _REFUSALS = (EventKind.GUARD_REFUSED, EventKind.ALARM, EventKind.NO_ANSWER)
@@ -19,10 +19,10 @@ _MOUNTS = (EventKind.MOUNT_DONE, EventKind.UMOUNT)
 
 
 class SelftestVerb:
-    """``others`` hears all events of the kernel that are not the test's."""
+    """Handler of the verb ``selftest``. ``others`` gets all kernel events that are not the test's."""
 
     def __init__(
-        self, devices: Devices, recorder: Recorder, paths: Paths, others: Callable[[KernelEvent], None]
+        self, devices: Devices, recorder: AuditRecorder, paths: PathSettings, others: Callable[[KernelEvent], None]
     ) -> None:
         self._devices, self._recorder, self._paths, self._others = devices, recorder, paths, others
 
@@ -31,15 +31,15 @@ class SelftestVerb:
         major, minor = request.get("major"), request.get("minor")
         effect = Effect.PERMIT if request.get("refuse") is False else Effect.REFUSE
         dev = DevNum(major, minor) if type(major) is int and type(minor) is int else None
-        if dev is None or not self._devices.table.scratch.treat(dev, effect):
+        if dev is None or not self._devices.table.scratch.set_effect(dev, effect):
             raise UsageError("that is no scratch device of the self-test", hint="enforcer selftest")
-        await self._devices.scanner.find([dev])
-        await self._devices.classifier.judge_again([dev])
+        await self._devices.scanner.scan_for_use([dev])
+        await self._devices.classifier.reclassify([dev])
         return {"log_dir": self._paths.log_dir, "pins": self._paths.bpffs}
 
-    def hear(self, event: KernelEvent) -> None:
-        """One event of the kernel."""
+    def on_kernel_event(self, event: KernelEvent) -> None:
+        """Record a refusal of the test's device, and pass other events on."""
         if event.kind not in _REFUSALS + _MOUNTS or self._devices.table.scratch.effect(event.dev) is None:
             self._others(event)
         elif event.kind in _REFUSALS:
-            self._recorder.self_test(event.dev, event.tgid)
+            self._recorder.record_self_test(event.dev, event.tgid)

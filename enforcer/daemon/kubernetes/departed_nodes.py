@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Has the nodes retired that have left the cluster: from time to time, and sooner if one is in the way of a disk."""
+"""Retire the nodes that have left the cluster: periodically, and sooner if one blocks a disk."""
 
 from __future__ import annotations
 
@@ -8,33 +8,36 @@ import contextlib
 import logging
 from collections.abc import Callable, Mapping
 
-from enforcer.stores.kubernetes.nodes.departures import TTLS_BETWEEN_LOOKS, Departures
+from enforcer.stores.kubernetes.nodes.departures import TTLS_BETWEEN_SCANS, NodeRetirer
 from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 
 
 class DepartedNodes:
-    """``read_again()`` makes the next round read the records of the neighbours."""
+    """Triggers the retirement of nodes that have left.
 
-    def __init__(self, departures: Departures, ttl_s: float, read_again: Callable[[], None]) -> None:
+    ``read_again()`` makes the next round read the records of the neighbours.
+    """
+
+    def __init__(self, departures: NodeRetirer, ttl_s: float, read_again: Callable[[], None]) -> None:
         self._departures = departures
-        self._pause_s = TTLS_BETWEEN_LOOKS * ttl_s
+        self._pause_s = TTLS_BETWEEN_SCANS * ttl_s
         self._read_again = read_again
 
     async def run(self) -> None:
-        """For ever."""
+        """Scan for nodes that have left, periodically."""
         while True:
             await asyncio.sleep(self._pause_s)
             try:
-                await self._departures.look()
+                await self._departures.scan()
             except Exception:
                 log.exception("the search for nodes that have left failed; retrying")
 
     async def only_fenced(self, seen: Mapping[str, frozenset[str]]) -> Mapping[str, frozenset[str]]:
-        """Retire those of these nodes that have left, and select as ``Departures.only_fenced`` does."""
+        """Retire those of these nodes that have left, and select as ``NodeRetirer.only_fenced`` does."""
         for node in sorted(frozenset[str]().union(*seen.values())):
             with contextlib.suppress(EnforcerError):  # the node that looks after it says why
                 if await self._departures.retire(node):
                     self._read_again()
-        return await self._departures.only_fenced(seen)
+        return await self._departures.luns_with_only_fenced_peers(seen)

@@ -22,14 +22,14 @@ from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.intent import Source, Verdict
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.usage.kubelet_mounts import kubelet_mounts
-from enforcer.stores.kubernetes.workloads.pods import FIND_S, Pods
+from enforcer.stores.kubernetes.workloads.pods import FIND_S, PodLookup
 from enforcer.util.errors import StoreUnavailable
 
 
-class DriverMaps:
+class DriverMapStage:
     """Lets passive maps load. Any other table goes on to the exclusive lease."""
 
-    def __init__(self, pods: Pods, maps: PassiveMaps, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
+    def __init__(self, pods: PodLookup, maps: PassiveMaps, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
         self._pods = pods
         self._maps = maps
         self._devices = devices
@@ -38,33 +38,33 @@ class DriverMaps:
 
     async def load(self, request: Request) -> Verdict | None:
         """Permit the table of a passive map as a carrier, if a shared block volume may need it."""
-        found = request.found
-        table = found.named
+        found = request.resolved
+        table = found.named_table
         if table is None or table.dev is None or found.device is None or found.others:
             return GO_ON
-        if not self._maps.would_be(table, found.device.dev) or not await self._is_wanted(request, found.device):
+        if not self._maps.would_be_passive(table, found.device.dev) or not await self._is_wanted(request, found.device):
             return GO_ON
-        if self._disks.exists(table.dev) and not self._leads_to_the_same(table.dev, found.device):
+        if self._disks.exists(table.dev) and not self._is_safe_reload(table.dev, found.device):
             return GO_ON
         return replace(request.permit(Source.POLICY, "the map needs no lease until it is used"), carrier=True)
 
     async def _is_wanted(self, request: Request, disk: Device) -> bool:
-        """True if the disk is bound for a claim that nodes share, or if a pod here waits for such a volume."""
+        """Return True if the disk is bound for a shared claim, or a pod here waits for such a volume."""
         if request.workload is not None and request.workload.block:
             return request.workload.shares_block
         try:
             mounts = await asyncio.to_thread(kubelet_mounts, self._disks.root)
             # Under a lease, the table needs no API server. Its map may be suspended meanwhile.
-            async with asyncio.timeout(FIND_S if self._leases.covered(disk) else None):
-                return await self._pods.await_shared_block(mount.path for mount in mounts if mount.raw)
+            async with asyncio.timeout(FIND_S if self._leases.is_covered(disk) else None):
+                return await self._pods.has_unbound_shared_block(mount.path for mount in mounts if mount.raw)
         except (OSError, StoreUnavailable):
             return False
 
-    def _leads_to_the_same(self, dev: DevNum, disk: Device) -> bool:
-        """True if no open file of a map gets to a disk without its lease by a table on this disk."""
+    def _is_safe_reload(self, dev: DevNum, disk: Device) -> bool:
+        """Return True if a table on this disk leads no open file of the map to a disk without its lease."""
         known = self._devices.known.get(dev)
         if known is None or not known.guarding.guarded or known.device.resources != disk.resources:
             return False
         stack = (known.device, *self._devices.catalogue.above(dev))
         used = (each for each in stack if each.in_use or self._leases.uses.seems_used(each.dev))
-        return all(map(self._leases.covered, used))
+        return all(map(self._leases.is_covered, used))

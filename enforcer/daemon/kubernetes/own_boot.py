@@ -1,23 +1,29 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells whether this boot can get leases under its node's name. Otherwise its Node must not attract pods."""
+"""Check whether this boot can get leases under its node's name.
+
+Otherwise its Node must not attract pods.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from enforcer.model.lease import Holder
-from enforcer.stores.kubernetes.connection.api import Api
-from enforcer.stores.kubernetes.sessions import Sessions
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
+from enforcer.stores.kubernetes.sessions import SessionTracker
 
 
 class OwnBoot:
-    """``has_session()``: the keeper has opened this boot's session, and has not lost it."""
+    """This boot's membership in the cluster.
 
-    def __init__(self, api: Api, me: Holder, has_session: Callable[[], bool]) -> None:
+    ``has_session()`` is True if the keeper has opened this boot's session, and has not lost it.
+    """
+
+    def __init__(self, api: KubernetesApi, me: Holder, has_session: Callable[[], bool]) -> None:
         self.boot_ids = (me.boot_id, *(me.after or ()))  # the label must be there before the kubelet reports this boot
         self._boot_id = me.boot_id
         self._node = me.node
-        self._sessions = Sessions(api, me)
+        self._sessions = SessionTracker(api, me)
         self._has_session = has_session
 
     async def is_member(self) -> bool | None:

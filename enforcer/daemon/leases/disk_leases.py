@@ -10,18 +10,18 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import is_volume
 
 
-class DiskLeases:
-    """Leaves out the leases of volumes, of which a group may have hundreds."""
+class DiskLeaseSignal:
+    """Signals changes of disk leases. It ignores those of volumes, of which a group may have hundreds."""
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
 
-    def hear(self, held: Mapping[ResourceId, object], changed: Collection[ResourceId]) -> None:
-        """``changed``: the leases that may be new."""
+    def on_leases_changed(self, held: Mapping[ResourceId, object], changed: Collection[ResourceId]) -> None:
+        """Wake the waiter if a disk's lease is among ``changed``, the leases that may be new."""
         if any(resource in held and not is_volume(resource) for resource in changed):
             self._changed.set()
 
     async def next_change(self) -> None:
-        """Wait until one has changed since the last call."""
+        """Wait until a disk's lease has changed since the last call."""
         await self._changed.wait()
         self._changed.clear()

@@ -1,21 +1,21 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What this node promises with its leases, and what the revoker has to cut to keep it.
+"""The promises of this node's leases, and the devices that the revoker must cut to keep them.
 
-The promise goes into the store with the grant. Before the guard's table lets anything be written under it, the revoker
-is told which disks lie below: whoever dies in between has promised too much and written nothing. Told are all disks
-and multipath maps of the LUN, whatever stands on them: the cut is made at the bottom of the stack. A use that has
-begun without a lease writes meanwhile, so its disks are told before the grant is sent.
+The promise goes into the store with the grant. Before the guard's table admits a write under it, the disks below are
+published to the revoker: a daemon that dies in between has promised too much, but written nothing. All disks and
+multipath maps of the LUN are published, whatever stands on them, because the cut is made at the bottom of the stack. A
+use that has begun without a lease writes meanwhile, so its disks are published before the grant is requested.
 
-The keeper, which feeds the watchdog, is told which resources may be in use under the promise of a reset: the guard's
-table does not tell, once the daemon is started anew without the store, or the rule is gone that guarded the device.
+The keeper, which feeds the watchdog, gets the resources that may be in use under the promise of a reset. The guard's
+table does not show them once the daemon has restarted without the store, or the rule that guarded the device is gone.
 
 The same file keeps the machine awake (``tools/shipped/systemd/sleep``), from before the grant until after the release.
 It comes too late for a sleep that has begun, so no promise is made during one, and none becomes usable.
 
-If the file cannot be written, it promises too much until it can. That holds up only a lease which the file lacks.
+If the file cannot be written, it promises too much until it can. That delays only a lease which the file lacks.
 
-No cut is promised of a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all others
-of its controllers with it, so these must be guarded too.
+No cut is promised for a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all
+others of its controllers with it, so these must be guarded too.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.guard.grips import Hold, most_specific
-from enforcer.daemon.devices.known import Known
-from enforcer.daemon.leases.holdings import Held
-from enforcer.daemon.leases.ledger import Unpromised
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.devices.guard.grips import GuardLeaseState, most_specific
+from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.leases.holdings import OwnLease
+from enforcer.daemon.leases.ledger import PromiseNotWrittenError
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.linux import nvme_sysfs
 from enforcer.linux.files import room
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
-from enforcer.model.disks.volumes import METADATA, WISHES, inside, is_change
-from enforcer.model.guarantee import Offer, Ready
+from enforcer.model.disks.volumes import METADATA, WISHES, child_resource, is_change
+from enforcer.model.guarantee import CutReadiness, GuaranteeOffer
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.lease_names import is_name
 from enforcer.node.files import (
@@ -46,45 +46,48 @@ from enforcer.node.files import (
     _read_held,
     promise_text,
     read_armed,
-    read_beat,
     read_deadline,
+    read_heartbeat,
     read_promises,
     read_resets,
-    revoker_trouble,
+    revoker_problem,
     write_promise_texts,
 )
-from enforcer.node.guarantee_offer import GOING_TO_SLEEP, is_withdrawn, offered, sleep_has_begun
+from enforcer.node.guarantee_offer import GOING_TO_SLEEP, current_offer, is_withdrawn, sleep_has_begun
 from enforcer.node.identity import read_tiers
 from enforcer.storage import sysfs
 from enforcer.storage.identity.system import SWAP
 from enforcer.util.clock import boot_ns
-from enforcer.util.index import Index
+from enforcer.util.index import GroupIndex
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
-_ASKED_NS = 10_000_000_000
+_GRANT_EXPECTED_NS = 10_000_000_000
 _QUIET_NS = 60_000_000_000  # between two warnings, because a caller that waits asks four times a second
 
 
 class Promises:
-    """One node's. Methods read a few small files of sysfs and the run directory, and never wait for a disk."""
+    """Chooses the promises of this node's leases, and publishes them to the revoker and the keeper.
+
+    Its methods read a few small files of sysfs and the run directory, and never wait for a disk.
+    """
 
     def __init__(
         self,
         devices: Catalogue,
         run_dir: Path,
         *,
-        store: StoreState,
+        store: StoreHealth,
         root: Path = Path("/"),
         reserved: Callable[[frozenset[ResourceId]], bool],
         used: Callable[[ResourceId], bool],
         members: Callable[[Collection[ResourceId]], Iterable[ResourceId]],
     ) -> None:
-        """``store``: until our leases are adopted, all that an earlier daemon has told stands.
+        """Start with the promises that an earlier daemon has armed.
 
-        ``reserved``: whether the storage itself will be told whose these are before they are used.
-        ``used``: whether something may write there already.
-        ``members``: the other disks of the arrays and pools that run on these.
+        ``store``: until our leases are adopted, all that an earlier daemon has published stays valid. ``reserved``:
+        whether these resources will be reserved at the storage before they are used. ``used``: whether something may
+        write there already. ``members``: the other disks of the arrays and pools that run on these.
         """
         self._members = members
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
@@ -92,55 +95,64 @@ class Promises:
         self._used = used
         self._armed: dict[ResourceId, Guarantee] = {}  # in use, and the store may have a lease with this promise
         self._inherited = False
-        self._held: Mapping[ResourceId, Held] = {}
+        self._held: Mapping[ResourceId, OwnLease] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
         self._fencing: set[ResourceId] = set()  # whose leases promise a cut or a reset, also during their release
-        self._asked: dict[ResourceId, int] = {}  # until when a grant with such a promise is expected
-        self._awake = False  # the file keeps the machine awake for one of these two
+        self._expected_until_ns: dict[ResourceId, int] = {}  # until when a grant with such a promise is expected
+        self._keeps_awake = False  # the file keeps the machine awake for one of these two
         self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
         self._promises: dict[DevNum, str] = {}  # as the file has them
-        self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
+        # The devices that are promised for the sake of each lease.
+        self._devices_by_lease = GroupIndex[ResourceId, DevNum]()
         self._warned = False
         self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
-        self._told: tuple[object, ...] | None = None  # None: unknown what the file says
+        self._written: tuple[object, ...] | None = None  # None: unknown what the file says
         with contextlib.suppress(OSError):  # tell and arm read again, and write nothing until that succeeds
             self._inherit()
 
-    def offer(self, resources: frozenset[ResourceId]) -> Offer:
-        """What leases of these, granted now, may promise. They are one set, so the weakest device decides."""
-        if any(self._devices.watched(r.lun) for r in resources):
-            return Offer(Guarantee.NONE, "a rule only audits what lies on it")
+    def offer(self, resources: frozenset[ResourceId]) -> GuaranteeOffer:
+        """Return what leases of these resources may promise if they are granted now.
+
+        They are one set, so the weakest device decides.
+        """
+        if any(self._devices.is_audited(r.lun) for r in resources):
+            return GuaranteeOffer(Guarantee.NONE, "a rule only audits what lies on it")
         if self._reserved(resources):
-            return Offer(Guarantee.RESERVATION)
-        ready = Ready(revoker_trouble(self._run_dir), self._uncuttable({r.lun for r in resources}))
+            return GuaranteeOffer(Guarantee.RESERVATION)
+        ready = CutReadiness(revoker_problem(self._run_dir), self._uncuttable_reason({r.lun for r in resources}))
         tiers = read_tiers(self._run_dir)
-        found = offered(self._run_dir, ready)
+        found = current_offer(self._run_dir, ready)
         falls_short = found.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses
         if falls_short and not is_withdrawn(self._run_dir, Guarantee.CUT):
             self._log_shortfall(", ".join(sorted({r.lun for r in resources})), found.reason)
         return found
 
     def _log_shortfall(self, luns: str, reason: str) -> None:
-        """Log why a lease promises no cut. The status does not show past trouble, or trouble with a single disk."""
+        """Log why a lease promises no cut.
+
+        The status shows neither past problems, nor those of a single disk.
+        """
         if luns != WISHES and boot_ns() >= self._quiet_until_ns.get(luns, 0):
             log.warning("a lease of %s that is granted now promises no cut: %s", luns, reason)
             self._quiet_until_ns[luns] = boot_ns() + _QUIET_NS
 
     def guarantee(self, resources: frozenset[ResourceId]) -> Guarantee:
-        """The promise of :meth:`offer` alone, as a store wants it."""
+        """Return only the guarantee of :meth:`offer`, as a store needs it."""
         return self.offer(resources).guarantee
 
     def arm(self, resources: Collection[ResourceId], promised: Guarantee) -> Guarantee:
-        """Tell revoker or keeper of the disks in use, before a grant is sent. Returns what that grant may promise.
+        """Publish the disks in use to the revoker or keeper, before a grant is requested.
 
-        Its answer may never come, and another node would then take over from a use that nobody ends. One member
-        lets it start a whole mirror, so the other members are armed too, and the weakest decides.
+        Returns what that grant may promise.
+
+        Its answer may never come, and another node would then take over from a use that nobody ends. One member lets it
+        start a whole mirror, so the other members are armed too, and the weakest decides.
         """
         if is_withdrawn(self._run_dir, promised):
             return Guarantee.NONE  # it was not offered, but comes from an older member of a pool
         if not self._keep_awake(resources):
             return Guarantee.NONE
-        new = [r for r in resources if self._of_live(r) not in SELF_FENCING and self._used(r)]
+        new = [r for r in resources if self._live_guarantee(r) not in SELF_FENCING and self._used(r)]
         if not new:
             return promised
         try:
@@ -148,13 +160,17 @@ class Promises:
             if deadline is None or deadline.stop_ns <= boot_ns():
                 raise ValueError("the keeper has not renewed the session")  # the use would be ended at once
             self._inherit()
-            if others := [r for r in self._members(new) if self._of_live(r) not in SELF_FENCING and self._reaches(r)]:
+            if others := [
+                r
+                for r in self._members(new)
+                if self._live_guarantee(r) not in SELF_FENCING and self._is_active_member(r)
+            ]:
                 new += others
                 common = self.offer(frozenset(r for r in (*resources, *others) if not is_pool(r.lun)))
                 if common.guarantee not in SELF_FENCING:
                     raise ValueError(common.reason)
                 promised = common.guarantee if promised is Guarantee.CUT else promised
-            if any(self._armed.get(r, self._of_live(r)) not in (None, promised) for r in new):
+            if any(self._armed.get(r, self._live_guarantee(r)) not in (None, promised) for r in new):
                 raise ValueError("its use has begun under another promise")
             self._armed.update(dict.fromkeys(new, promised))
             self._update(new)
@@ -164,12 +180,12 @@ class Promises:
         return promised
 
     def _keep_awake(self, resources: Collection[ResourceId]) -> bool:
-        """Refuse every sleep while a grant is on its way. False if that fails, or comes too late."""
+        """Block every sleep while a grant is under way. Return False if that fails, or comes too late."""
         if all(is_name(r.lun) or r.lun == WISHES for r in resources):
             return True  # a name has its own file, and nothing is written under a wish
-        self._asked.update(dict.fromkeys(resources, boot_ns() + _ASKED_NS))
-        if room.shortage(self._run_dir):
-            self._told = None  # write in any case: a lease whose promise cannot be written would be of no use
+        self._expected_until_ns.update(dict.fromkeys(resources, boot_ns() + _GRANT_EXPECTED_NS))
+        if room.predict_space_error(self._run_dir):
+            self._written = None  # write in any case: a lease whose promise cannot be written would be of no use
         try:
             self._update(())
         except (OSError, ValueError) as error:
@@ -177,36 +193,40 @@ class Promises:
             return False
         return not sleep_has_begun(self._run_dir)
 
-    def _reaches(self, member: ResourceId) -> bool:
-        """Tell whether a member is in use, and has a disk left."""
-        return self._used(member) and any(self._is_there(disk.name) for disk in self._disks(member.lun))
+    def _is_active_member(self, member: ResourceId) -> bool:
+        """Return True if a member is in use, and has a disk left."""
+        return self._used(member) and any(self._disk_exists(disk.name) for disk in self._paths_and_maps(member.lun))
 
     def _inherit(self) -> None:
         """Keep what an earlier daemon has armed, because its grant can still reach the store. Raises OSError."""
         if not self._inherited:
-            self._armed = _armed_before(self._run_dir)
+            self._armed = _read_armed_before(self._run_dir)
             self._inherited = True
 
-    def _of_live(self, resource: ResourceId) -> Guarantee | None:
-        """The guarantee of the live lease under which this node writes there, if it has one."""
+    def _live_guarantee(self, resource: ResourceId) -> Guarantee | None:
+        """Return the guarantee of the live lease under which this node writes to a resource, if any."""
         held = self._held.get(resource)
-        return held.lease.guarantee if held and held.hold is Hold.LIVE and held.lease.mode is not Mode.PR else None
+        return (
+            held.lease.guarantee
+            if held and held.hold is GuardLeaseState.LIVE and held.lease.mode is not Mode.PR
+            else None
+        )
 
     def _disarm_unused(self) -> None:
-        """Raises OSError, ValueError."""
+        """Disarm the resources that are no longer in use. Raises OSError, ValueError."""
         if unused := [resource for resource in self._armed if not self._used(resource)]:
             for resource in unused:
                 del self._armed[resource]
             self._update(unused)
 
-    def _give_up_waiting(self) -> None:
+    def _expire_expected_grants(self) -> None:
         """Let the machine sleep again after a grant that has not come. Raises OSError, ValueError."""
-        if self._asked and max(self._asked.values()) <= boot_ns():
-            self._asked.clear()
+        if self._expected_until_ns and max(self._expected_until_ns.values()) <= boot_ns():
+            self._expected_until_ns.clear()
             self._update(())
 
-    def lacking(
-        self, held: Iterable[tuple[Lease, Hold]], reservable: Callable[[str], bool]
+    def missing_guarantees(
+        self, held: Iterable[tuple[Lease, GuardLeaseState]], reservable: Callable[[str], bool]
     ) -> dict[ResourceId, Guarantee]:
         """Map each lease that promises nothing to the guarantee that the next lease of its disk would have, if any.
 
@@ -214,12 +234,12 @@ class Promises:
         """
         grants: dict[object, list[Lease]] = {}  # by use, because the weakest disk of a grant decides for all
         for lease, hold in held:
-            writes = hold is Hold.LIVE and lease.mode is not Mode.PR
+            writes = hold is GuardLeaseState.LIVE and lease.mode is not Mode.PR
             is_use = not is_pool(lease.resource.lun) and not is_change(lease.resource)
             if writes and is_use and lease.guarantee is Guarantee.NONE:
                 grants.setdefault(lease.use, []).append(lease)
         luns = {use: frozenset(lease.resource.lun for lease in leases) for use, leases in grants.items()}
-        timed = self._by_time(set(luns.values()))
+        timed = self._self_fencing_offers(set(luns.values()))
         found: dict[ResourceId, Guarantee] = {}
         for use, leases in grants.items():
             reserved = all(lease.mode is Mode.EX for lease in leases) and all(map(reservable, luns[use]))
@@ -227,20 +247,24 @@ class Promises:
                 found |= {lease.resource: guarantee for lease in leases}
         return found
 
-    def _by_time(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
+    def _self_fencing_offers(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
         """Select the sets of LUNs whose next lease would promise a cut or a reset. It logs nothing."""
-        if not grants or offered(self._run_dir, Ready("")).guarantee is Guarantee.NONE:
+        if not grants or current_offer(self._run_dir, CutReadiness("")).guarantee is Guarantee.NONE:
             return {}
-        revoker = revoker_trouble(self._run_dir)
-        enforced = (luns for luns in grants if not any(map(self._devices.watched, luns)))
-        offers = {luns: offered(self._run_dir, Ready(revoker, self._uncuttable(luns))).guarantee for luns in enforced}
+        revoker = revoker_problem(self._run_dir)
+        enforced = (luns for luns in grants if not any(map(self._devices.is_audited, luns)))
+        offers = {
+            luns: current_offer(self._run_dir, CutReadiness(revoker, self._uncuttable_reason(luns))).guarantee
+            for luns in enforced
+        }
         return {luns: guarantee for luns, guarantee in offers.items() if guarantee is not Guarantee.NONE}
 
-    def tell(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId] | None = None) -> None:
-        """Write down all that is held now, before anything is permitted under it.
+    def publish(self, held: Mapping[ResourceId, OwnLease], changed: Collection[ResourceId] | None = None) -> None:
+        """Write the promises of all held leases, before anything is permitted under them.
 
-        ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
-        Raises Unpromised for the live ones whose promise the file lacks, or gets too late; OSError, ValueError.
+        ``changed``: the leases that are new, changed or gone; None if the devices may have changed too. Raises
+        PromiseNotWrittenError for the live leases whose promise the file lacks, or gets too late; also OSError,
+        ValueError.
         """
         fencing = [r for r in (held if changed is None else changed) if r in held and _relies_on_file(held[r])]
         self._held = held
@@ -248,15 +272,15 @@ class Promises:
         try:
             self._update(changed)
         except OSError as error:
-            self._told = None  # so that run() writes it later, and logs the failure
+            self._written = None  # so that run() writes it later, and logs the failure
             if fencing and (lacking := self._not_in_file(fencing)):
-                raise Unpromised([*lacking, *self._too_late(fencing)], error) from None
-        if late := self._too_late(fencing):
-            raise Unpromised(late, OSError(errno.EBUSY, GOING_TO_SLEEP))
+                raise PromiseNotWrittenError([*lacking, *self._granted_during_sleep(fencing)], error) from None
+        if late := self._granted_during_sleep(fencing):
+            raise PromiseNotWrittenError(late, OSError(errno.EBUSY, GOING_TO_SLEEP))
 
-    def _too_late(self, resources: Iterable[ResourceId]) -> list[ResourceId]:
+    def _granted_during_sleep(self, resources: Iterable[ResourceId]) -> list[ResourceId]:
         """Select the writers' leases if a sleep has begun. Their grant has come very late."""
-        writing = [resource for resource in resources if self._of_live(resource) is not None]
+        writing = [resource for resource in resources if self._live_guarantee(resource) is not None]
         return writing if writing and sleep_has_begun(self._run_dir) else []
 
     def _not_in_file(self, resources: Iterable[ResourceId]) -> list[ResourceId]:
@@ -267,7 +291,9 @@ class Promises:
         def has(resource: ResourceId) -> bool:
             if self._held[resource].lease.guarantee is Guarantee.WATCHDOG:
                 return str(resource) in resets
-            return resource in self._cut and all(self._promises[dev] in texts for dev in self._under.of(resource))
+            return resource in self._cut and all(
+                self._promises[dev] in texts for dev in self._devices_by_lease.items_in(resource)
+            )
 
         return [resource for resource in resources if not (keeps_awake and has(resource))]
 
@@ -275,9 +301,9 @@ class Promises:
         """Bring the file into line with the leases. Raises OSError, ValueError."""
         held = self._held
         self._inherit()
-        if self._told is None:
+        if self._written is None:
             changed = None  # an earlier call may have failed, so check every lease
-        news = changed is None or bool(self._armed)
+        needs_write = changed is None or bool(self._armed)
         devices = set[DevNum]()
         changed = held.keys() | self._cut | self._resets.keys() | self._fencing if changed is None else changed
         for resource in (*changed, *self._armed):
@@ -285,166 +311,183 @@ class Promises:
             fences = now is not None and now.lease.guarantee in SELF_FENCING
             (self._fencing.add if fences else self._fencing.discard)(resource)
             if now is not None:
-                self._asked.pop(resource, None)
+                self._expected_until_ns.pop(resource, None)
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
             # of what is being given back, only what the kernel counts may be in use
-            reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is Hold.LIVE
+            reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is GuardLeaseState.LIVE
             if resource in self._armed:
-                if self._of_live(resource) is not None:
+                if self._live_guarantee(resource) is not None:
                     del self._armed[resource]
                 cut |= self._armed.get(resource) is Guarantee.CUT
                 reset |= self._armed.get(resource) is Guarantee.WATCHDOG
             if cut or resource in self._cut:
-                devices.update(self._devices.meeting(resource), self._under.of(resource))
+                devices.update(self._devices.overlapping(resource), self._devices_by_lease.items_in(resource))
                 (self._cut.add if cut else self._cut.discard)(resource)
-            news |= reset != (self._resets.pop(resource, None) is not None)
+            needs_write |= reset != (self._resets.pop(resource, None) is not None)
             if reset:
                 self._resets[resource] = str(resource)
         for dev in devices:
-            self._promise(dev)
-        if news or devices or self._awake != bool(self._fencing or self._asked):  # most leases promise nothing
+            self._update_promise(dev)
+        # Most leases promise nothing.
+        if needs_write or devices or self._keeps_awake != bool(self._fencing or self._expected_until_ns):
             self._write()
 
     def _write(self) -> None:
-        before, self._told = self._told, None  # if this fails, it is done again
-        told = self._promises
+        before, self._written = self._written, None  # if this fails, it is done again
+        promises = self._promises
         resets = set(self._resets.values())
-        held = self._awake = bool(self._fencing or self._asked)
+        held = self._keeps_awake = bool(self._fencing or self._expected_until_ns)
         if not self._store.adopted:
             held |= _read_held(self._run_dir)
-            told = {DevNum.parse(promise.dev): promise_text(promise) for promise in read_promises(self._run_dir)} | told
+            promises = {
+                DevNum.parse(promise.dev): promise_text(promise) for promise in read_promises(self._run_dir)
+            } | promises
             resets.update(read_resets(self._run_dir))
         armed = {str(resource): str(promised) for resource, promised in self._armed.items()}
-        now = [told[dev] for dev in sorted(told)], tuple(sorted(resets)), armed
+        now = [promises[dev] for dev in sorted(promises)], tuple(sorted(resets)), armed
         if (*now, held) != before:
             write_promise_texts(self._run_dir, *now, held=held)
-        self._told = (*now, held)
+        self._written = (*now, held)
 
     async def run(self) -> None:
-        """For ever: paths and maps come and go under a lease."""
-        looked = None
+        """Keep the file current while paths and maps come and go under a lease. Runs until cancelled."""
+        last_state = None
         known = set[DevNum]()
         while True:
             await tick(EVERY_S)
-            self._warn()
+            self._warn_if_no_revoker()
             now = self._devices.changes, self._store.adopted
             try:
                 self._disarm_unused()
-                self._give_up_waiting()
-                if now != looked or self._told is None:
+                self._expire_expected_grants()
+                if now != last_state or self._written is None:
                     new = self._devices.known.keys() - known
                     # Each new device counts as one change. If there are no more, all other devices are as they were.
-                    self._follow(new if looked == (now[0] - len(new), now[1]) else None)
-                    looked = now
+                    self._update_devices(new if last_state == (now[0] - len(new), now[1]) else None)
+                    last_state = now
                     known = set(self._devices.known)
             except (OSError, ValueError) as error:
                 log.critical("cannot send the revoker the list of devices to cut: %s", error)
 
-    def _follow(self, new: Collection[DevNum] | None) -> None:
-        """Tell of changed devices. ``new``: only these have come; None if more has happened."""
-        if new is None or self._told is None or any(_is_way(self._devices.known[dev].device) for dev in new):
+    def _update_devices(self, new: Collection[DevNum] | None) -> None:
+        """Publish changed devices. ``new``: only these were added; None if more has happened."""
+        if new is None or self._written is None or any(_is_path_or_map(self._devices.known[dev].device) for dev in new):
             self._update(None)
             return
         for dev in new:
-            self._promise(dev)
+            self._update_promise(dev)
         self._write()
 
-    def _warn(self) -> None:
-        """A promise stands in the store until its lease goes; who should keep it may be stopped meanwhile."""
-        trouble = revoker_trouble(self._run_dir) if self._cut else ""
-        if trouble and not self._warned:
-            log.critical("leases of this node promise a cut, and nobody would make it: %s", trouble)
-        self._warned = bool(trouble)
+    def _warn_if_no_revoker(self) -> None:
+        """Log once if leases promise a cut that the revoker could not make.
 
-    def _promise(self, dev: DevNum) -> None:
-        """Find out what is promised of a device, which may have gone."""
+        A promise stays in the store until its lease goes, and the revoker may be stopped meanwhile.
+        """
+        problem = revoker_problem(self._run_dir) if self._cut else ""
+        if problem and not self._warned:
+            log.critical("leases of this node promise a cut, and nobody would make it: %s", problem)
+        self._warned = bool(problem)
+
+    def _update_promise(self, dev: DevNum) -> None:
+        """Update the promise for a device, which may have gone."""
         known = self._devices.known.get(dev)
         resources = known.device.resources if known is not None else ()
-        mine = {r: lease for r in resources if (lease := most_specific(self._cut, inside(r, METADATA))) is not None}
-        self._under.put(dev, mine.values())
+        mine = {
+            r: lease for r in resources if (lease := most_specific(self._cut, child_resource(r, METADATA))) is not None
+        }
+        self._devices_by_lease.put(dev, mine.values())
         if known is None or not mine:
             self._promises.pop(dev, None)
             return
-        disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))
+        disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._paths_and_maps(lun))
         self._promises[dev] = promise_text(Promise(str(dev), known.device.name, tuple(map(str, mine)), tuple(disks)))
 
-    def _disks(self, lun: str) -> list[Device]:
-        """The ways to a LUN: its devices that stand on nothing, and its multipath maps."""
-        return [device for device in self._devices.beside_volumes(lun) if _is_way(device)]
+    def _paths_and_maps(self, lun: str) -> list[Device]:
+        """List the bottom devices of a LUN, and its multipath maps."""
+        return [device for device in self._devices.non_volumes_on(lun) if _is_path_or_map(device)]
 
-    def _uncuttable(self, luns: Iterable[str]) -> str:
-        """Why these LUNs cannot all be cut, in one clause, or ""."""
+    def _uncuttable_reason(self, luns: Iterable[str]) -> str:
+        """Return why these LUNs cannot all be cut, in one clause, or ""."""
         for lun in sorted(luns):
             # a deleted disk is known until its last close
-            disks = [disk for disk in self._disks(lun) if _is_map(disk) or self._is_there(disk.name)]
+            disks = [disk for disk in self._paths_and_maps(lun) if _is_map(disk) or self._disk_exists(disk.name)]
             if all(map(_is_map, disks)):
                 return f"no disk of {lun} is known"
             for disk in disks:
-                if why := self._against(disk):
-                    return f"{disk.name} {why}"
+                if reason := self._cut_blocker(disk):
+                    return f"{disk.name} {reason}"
         return ""
 
-    def _against(self, disk: Device) -> str:
-        """Why one way to a LUN cannot be cut, or ""."""
+    def _cut_blocker(self, disk: Device) -> str:
+        """Return why one path or map of a LUN cannot be cut, or ""."""
         if not _is_map(disk) and not nvme_sysfs.is_namespace(disk.name):
-            return self._systems(disk) if self._is_scsi(disk.name) else "is not a SCSI disk, and cannot be cut"
-        beat = read_beat(self._run_dir)
+            return self._system_use(disk) if self._is_scsi(disk.name) else "is not a SCSI disk, and cannot be cut"
+        beat = read_heartbeat(self._run_dir)
         if beat is None or not beat.removes:
-            what = "a multipath map" if _is_map(disk) else "an NVMe namespace"
-            return f"is {what}, which this older enforcer-revoker cannot cut"
+            kind = "a multipath map" if _is_map(disk) else "an NVMe namespace"
+            return f"is {kind}, which this older enforcer-revoker cannot cut"
         try:
-            return self._systems(disk) or ("" if _is_map(disk) else self._against_controllers(disk.name))
+            return self._system_use(disk) or ("" if _is_map(disk) else self._controller_blocker(disk.name))
         except (OSError, sysfs.Unreadable) as error:
             return f"has controllers that cannot be inspected: {error}"
 
-    def _against_controllers(self, name: str) -> str:
-        """Why the controllers of a namespace must not be deleted, or "". Raises OSError, Unreadable."""
+    def _controller_blocker(self, name: str) -> str:
+        """Return why the controllers of a namespace must not be deleted, or "".
+
+        Raises OSError, Unreadable.
+        """
         if not all(sysfs.exists(f"{each}/{nvme_sysfs.DELETE}") for each in nvme_sysfs.controllers(self._root, name)):
             return "is not attached by a fabric, and cannot be cut"
         for other in nvme_sysfs.neighbours(self._root, name):
             dev = sysfs.read_dev(self._root / "sys/block" / other)
             known = self._devices.known.get(dev) if dev is not None else None
-            if known is not None and (why := self._systems(known.device)):
-                return f"shares its controllers with {other}, which {why}"
-            if known is None or not self._enforced(known):
+            if known is not None and (reason := self._system_use(known.device)):
+                return f"shares its controllers with {other}, which {reason}"
+            if known is None or not self._is_enforced(known):
                 return f"shares its controllers with {other}, which no rule enforces"
         return ""
 
-    def _enforced(self, known: Known) -> bool:
-        """Swap under a lease counts as the system's, and so as unguarded."""
-        guarded = known.guarding.guarded or known.device.system == SWAP
-        return guarded and not any(self._devices.watched(r.lun) for r in known.device.resources)
+    def _is_enforced(self, known: KnownDevice) -> bool:
+        """Return True if a rule enforces leases on the device.
 
-    def _is_there(self, name: str) -> bool:
+        Swap needs its own test: under a lease it counts as the system's, and so as unguarded.
+        """
+        guarded = known.guarding.guarded or known.device.system == SWAP
+        return guarded and not any(self._devices.is_audited(r.lun) for r in known.device.resources)
+
+    def _disk_exists(self, name: str) -> bool:
         try:
             return sysfs.exists(f"{self._root}/sys/block/{name}")
         except sysfs.Unreadable:
             return True
 
     def _is_scsi(self, name: str) -> bool:
-        """True if its state can be set (drivers/scsi/scsi_sysfs.c, store_state_field)."""
+        """Return True if the disk's state can be set (drivers/scsi/scsi_sysfs.c, store_state_field)."""
         device = f"{self._root}/sys/block/{name}/device"
         try:
             return sysfs.real_path(f"{device}/subsystem").endswith("/scsi") and sysfs.exists(f"{device}/state")
         except sysfs.Unreadable:
             return False
 
-    def _systems(self, disk: Device) -> str:
-        """What of the system would be cut with a disk, or "". Swap under a lease of ours is not the system's."""
-        stand = self._devices.of_system()
-        below = {dev for device in stand for dev in device.below}
-        for device in stand:
+    def _system_use(self, disk: Device) -> str:
+        """Return which part of the system would be cut with a disk, or "".
+
+        Swap under a lease of ours is not the system's.
+        """
+        system_devices = self._devices.system_devices()
+        below = {dev for device in system_devices for dev in device.below}
+        for device in system_devices:
             if disk.dev not in (device.dev, *device.below) or device.dev in below:
                 continue  # elsewhere, or named for the sake of what stands on it
-            if device.system != SWAP or not self._leased(device):
+            if device.system != SWAP or not self._is_leased(device):
                 return device.system
         return ""
 
-    def _leased(self, device: Device) -> bool:
+    def _is_leased(self, device: Device) -> bool:
         return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)
 
 
-def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
+def _read_armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
     """Read what an earlier daemon has armed. Raises OSError, after which the next read may succeed."""
     try:
         return {ResourceId.parse(name): Guarantee(promised) for name, promised in read_armed(run_dir).items()}
@@ -453,14 +496,14 @@ def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
         return {}
 
 
-def _relies_on_file(held: Held) -> bool:
-    return held.hold is Hold.LIVE and held.lease.guarantee in SELF_FENCING
+def _relies_on_file(held: OwnLease) -> bool:
+    return held.hold is GuardLeaseState.LIVE and held.lease.guarantee in SELF_FENCING
 
 
-def _is_way(device: Device) -> bool:
+def _is_path_or_map(device: Device) -> bool:
     return not device.below or _is_map(device)
 
 
 def _is_map(device: Device) -> bool:
-    """A path of a multipath map is a carrier too."""
+    """Return True for a multipath map, but not for its paths, which are carriers too."""
     return device.carrier and device.name.startswith("dm-")

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.reservations.lun_ports import LunPorts, why
+from enforcer.daemon.reservations.lun_ports import LunPorts, describe_error
 from enforcer.linux import nvme_sysfs
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.disks.resource import Device, DevNum
@@ -34,8 +34,11 @@ log = logging.getLogger(__name__)
 _STOP_S = 20.0  # then it goes on behind the others
 
 
-class RawUsers:
-    """``writers()``: the processes that have each device open for writing. ``notice`` writes to the audit log."""
+class RawUseStopper:
+    """Cuts devices off, or makes them read-only, to stop their raw users.
+
+    ``writers()`` returns the processes that have each device open for writing. ``notice`` writes to the audit log.
+    """
 
     def __init__(
         self,
@@ -59,18 +62,18 @@ class RawUsers:
         """Cut a LUN off, unless all its uses are filesystems that have been shut down. Raises nothing."""
         devices = self._catalogue.on_lun(lun)
         under_maps = {dev for each in devices if each.name.startswith("dm-") for dev in each.below}
-        opened = self._opened()
+        opened = self._opened_by_programs()
         if all(dev in shut_down | under_maps and dev not in opened for dev in used):
             return
         if self._is_nvme(lun):
             stop: Callable[[str, Device], None] = self._make_read_only
             targets = [each for each in devices if each.dev in used]
         else:
-            stop, targets = self._cut, self._ways(lun)
+            stop, targets = self._cut, self._devices_to_cut(lun)
         stopped = []
         for device in targets:
-            if trouble := await _attempt(stop, lun, device):
-                log.error("%s: its users are not stopped, and only the storage refuses them: %s", device.name, trouble)
+            if problem := await _attempt(stop, lun, device):
+                log.error("%s: its users are not stopped, and only the storage refuses them: %s", device.name, problem)
             else:
                 stopped.append(device.name)
         if stopped:
@@ -78,9 +81,9 @@ class RawUsers:
 
     async def cut_lun(self, lun: str) -> tuple[list[str], bool]:
         """Cut a LUN off. Returns the names of what was cut, and whether that is all. Raises nothing."""
-        ways = [] if self._is_nvme(lun) else self._ways(lun)
-        cut = [device.name for device in ways if not await _attempt(self._cut, lun, device)]
-        return cut, 0 < len(cut) == len(ways)
+        targets = [] if self._is_nvme(lun) else self._devices_to_cut(lun)
+        cut = [device.name for device in targets if not await _attempt(self._cut, lun, device)]
+        return cut, 0 < len(cut) == len(targets)
 
     async def fail_volume(self, volume: Device) -> bool:
         """Give a logical volume an error table, which ``idle_maps.py`` replaces after its last use. False if not."""
@@ -93,47 +96,53 @@ class RawUsers:
     def _is_nvme(self, lun: str) -> bool:
         return any(nvme_sysfs.is_namespace(path.name) for path in LunPorts(lun, self._catalogue, self._disks).paths())
 
-    def _ways(self, lun: str) -> list[Device]:
-        """The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN."""
+    def _devices_to_cut(self, lun: str) -> list[Device]:
+        """List the maps and paths of a LUN that must be cut.
+
+        The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN.
+        """
         ports = LunPorts(lun, self._catalogue, self._disks)
-        opened = self._opened() if ports.maps() else ()  # it reads all uses of the node
+        opened = self._opened_by_programs() if ports.maps() else ()  # it reads all uses of the node
         return [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
 
-    def _opened(self) -> set[DevNum]:
+    def _opened_by_programs(self) -> set[DevNum]:
         return {dev for dev, processes in self._writers().items() if any(processes)}  # 0 is the kernel
 
     def _sever(self, lun: str, device: Device) -> None:
         with contextlib.closing(way_of(device.name, Controls(self._disks.root), lambda job: job())) as way:
             for address in way.addresses():
-                self._note(Removal(device.name, way.kind, address, (lun,), evicted=True))
+                self._record_removal(Removal(device.name, way.kind, address, (lun,), evicted=True))
             if not way.sever():
                 raise OSError("it is still there")
 
     def _load_error_table(self, _lun: str, volume: Device) -> None:
-        """The table names the same disks, so the map keeps its resources and its rule."""
+        """Replace a volume's table with an error table.
+
+        The table names the same disks, so the map keeps its resources and its rule.
+        """
         layer = read_layer(self._disks.root, volume.dev)
-        stretches = tables.stretches(dmtable.targets_of(self._disks, volume.dev))
+        stretches = tables.mapped_segments(dmtable.targets_of(self._disks, volume.dev))
         if not (stretches and layer.dm_uuid.startswith("LVM-")):
             raise OSError("it is no plain map of LVM")
         table = dmtable.DmTable(layer.dm_name, layer.dm_uuid, volume.dev, tables.error_targets(stretches))
         dmtable.replace_table(self._disks, table, read_only=dmtable.state_of(self._disks, volume.dev).read_only)
 
-    def _note(self, removal: Removal) -> None:
+    def _record_removal(self, removal: Removal) -> None:
         """Write down how to bring a device back. A full /run must not keep its uses going."""
         with contextlib.suppress(OSError):
-            removals.note_in_any_case(self._run_dir, removal, self._late)
+            removals.record_removal_or_defer(self._run_dir, removal, self._late)
 
     def _make_read_only(self, lun: str, device: Device) -> None:
         if not read_only.is_read_only(self._disks.root, device.dev):
-            self._note(Removal(device.name, Kind.WRITING, str(device.dev), (lun,), evicted=True))
+            self._record_removal(Removal(device.name, Kind.WRITING, str(device.dev), (lun,), evicted=True))
             read_only.set_read_only(self._disks, device.dev)
 
 
 async def _attempt(stop: Callable[[str, Device], None], lun: str, device: Device) -> str:
-    """Run one way to stop a device in a thread. Returns why it has failed, or ""."""
+    """Run one method of stopping a device in a thread. Returns why it has failed, or ""."""
     try:
         async with asyncio.timeout(_STOP_S):
             await asyncio.to_thread(stop, lun, device)
     except (OSError, EnforcerError) as error:
-        return why(error)
+        return describe_error(error)
     return ""

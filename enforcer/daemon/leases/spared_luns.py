@@ -13,14 +13,18 @@ from enforcer.model.lease import Guarantee
 from enforcer.util.errors import EnforcerError
 
 
-async def review(bystanders: Bystanders, reservations: Reservations, leases: Leases, _all: object) -> None:
-    """Go by the leases, so that a restarted daemon has the finding too. If the store is silent, the findings stay."""
-    met = bystanders.luns() if reservations.wanted else ()
+async def review_spared_luns(bystanders: Bystanders, reservations: Reservations, leases: Leases, _all: object) -> None:
+    """Update the findings about leases without a reservation.
+
+    It goes by the leases, so that a restarted daemon has the finding too. If the store does not answer, the findings
+    stay.
+    """
+    met = bystanders.luns() if reservations.is_enabled else ()
     unreserved = {
         lun
         for lease, _ in (leases.held() if met else ())
-        if (lun := lease.resource.lun) in met and lease.mode is not Mode.PR and not reservations.writes(lun)
+        if (lun := lease.resource.lun) in met and lease.mode is not Mode.PR and not reservations.is_writer(lun)
         if lun in bystanders.spared or (lease.guarantee is not Guarantee.RESERVATION and reservations.would_try(lun))
     }
     with contextlib.suppress(EnforcerError):
-        await bystanders.review(unreserved)
+        await bystanders.refresh(unreserved)

@@ -1,24 +1,24 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Compares what the store says with what this node knows, of its own leases and of the others'."""
+"""Compares the leases in the store with those that this node knows, its own and the others'."""
 
 from __future__ import annotations
 
 import logging
 
-from enforcer.daemon.base.portions import PORTION, in_portions
-from enforcer.daemon.checks.caches import Freshness
-from enforcer.daemon.checks.marks import Vetoes
+from enforcer.daemon.base.portions import BATCH_SIZE, in_batches
+from enforcer.daemon.checks.caches import CacheInvalidator
+from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.leases.grant.adoption import is_disk
-from enforcer.daemon.leases.grant.others_leases import OnLun
+from enforcer.daemon.leases.grant.others_leases import LeasesOnLun
 from enforcer.daemon.leases.holdings import granted_ns
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.ledger import Ledger
+from enforcer.daemon.leases.ledger import LeaseLedger
 from enforcer.model import lifecycle
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.disks.volumes import AWAITED, is_volume
 from enforcer.model.lease import TAKEN_OVER, Guarantee, HeldLease
-from enforcer.stores.interface import Telling
+from enforcer.stores.interface import StoreReader
 
 log = logging.getLogger(__name__)
 _FEW = 2  # of the volumes in flux, so many are compared at once
@@ -26,30 +26,35 @@ _SETTLED_NS = ROUND_S * SECOND_NS
 
 
 class StoreComparison:
-    """All methods run on the daemon's loop, and raise StoreUnavailable."""
+    """Reconciles the ledger with the store.
 
-    def __init__(self, client: LeaseClient, ledger: Ledger, vetoes: Vetoes, freshness: Freshness) -> None:
+    All methods run on the daemon's loop, and raise StoreUnavailable.
+    """
+
+    def __init__(
+        self, client: LeaseClient, ledger: LeaseLedger, mark_checker: MarkChecker, invalidator: CacheInvalidator
+    ) -> None:
         self._client = client
         self._store = client.store
         self._ledger = ledger
         self._held = ledger.held
         self._others = ledger.others
-        self._turns = ledger.turns
-        self._vetoes = vetoes
-        self._freshness = freshness
-        self._put_off = set[ResourceId]()  # by the last round
+        self._locks = ledger.locks
+        self._mark_checker = mark_checker
+        self._invalidator = invalidator
+        self._deferred = set[ResourceId]()  # by the last round
 
-    async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
+    async def refresh(self, snapshot: StoreReader | None = None) -> tuple[HeldLease, ...]:
         """Learn what others hold, and return the store's leases. Raises StoreUnavailable.
 
-        ``now``: a look at the store that has just been taken.
+        ``snapshot``: a look at the store that has just been taken.
         """
-        now = now or self._store
-        everything = await now.leases()
+        snapshot = snapshot or self._store
+        everything = await snapshot.leases()
         wishes = self._client.wishes_of_others(everything)
         self._ledger.wished = frozenset(ResourceId.parse(w.facts[AWAITED]) for w in wishes if AWAITED in w.facts)
         stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
-        async for known in in_portions(everything):
+        async for known in in_batches(everything):
             if not is_disk(known.lease.resource):
                 continue
             if self._client.is_mine(known):
@@ -62,31 +67,36 @@ class StoreComparison:
             r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
         }
         # A burst of grants or releases overtakes the read. Most of these differences are gone by the next round.
-        self._put_off = set(sorted(filter(self._is_in_flux, differing - self._put_off))[_FEW:])
-        for resource in differing - self._put_off:
+        self._deferred = set(sorted(filter(self._is_in_flux, differing - self._deferred))[_FEW:])
+        for resource in differing - self._deferred:
             await self._reconcile(resource)
-        turns = self._ledger.last_grants = await now.last_grants()
+        last_grants = self._ledger.last_grants = await snapshot.last_grants()
         async for lun, before in self._others.replace(theirs, self._held):
-            there = self._others.on(lun)
-            self._vetoes.heard(lun, before, there)
-            if _grants(before) - _grants(there):
-                self._freshness.outdated({lun})
-            if len(self._others.changed) >= PORTION:
+            current = self._others.on_lun(lun)
+            self._mark_checker.on_leases_changed(lun, before, current)
+            if _grants(before) - _grants(current):
+                self._invalidator.invalidate_for_readers({lun})
+            if len(self._others.changed) >= BATCH_SIZE:
                 self._ledger.publish()
-        self._vetoes.forget_gone()
-        self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
+        self._mark_checker.forget_gone()
+        self._invalidator.invalidate_for_readers(
+            self._invalidator.newly_granted_to_others(last_grants, self._client.me.node)
+        )
         self._ledger.publish()
         return everything
 
     def _is_in_flux(self, resource: ResourceId) -> bool:
-        """Tell whether it is a volume whose lease may have come or gone since the read."""
+        """Return True for a volume whose lease may have come or gone since the read."""
         held = self._held.get(resource)
-        is_settled = held is not None and held.life.live and self._turns.now_ns() - granted_ns(held) > _SETTLED_NS
+        is_settled = held is not None and held.state.live and self._locks.now_ns() - granted_ns(held) > _SETTLED_NS
         return is_volume(resource) and not is_settled
 
     async def _reconcile(self, resource: ResourceId) -> None:
-        """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""
-        async with self._turns.of(frozenset({resource}), "a comparison with the lease store"):
+        """Resolve a disagreement with the store about one of our resources.
+
+        The store is right, and the stricter side wins.
+        """
+        async with self._locks.lock(frozenset({resource}), "a comparison with the lease store"):
             found = [
                 k.lease
                 for k in await self._store.leases(resource.lun)
@@ -95,14 +105,14 @@ class StoreComparison:
             held, lease = self._held.get(resource), found[0] if found else None
             if lease is not None and held is None:
                 log.info("%s: a late grant is picked up, to be released", resource)
-            elif lease is None and held is not None and held.life.live:
+            elif lease is None and held is not None and held.state.live:
                 log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
             if lease is None:
-                self._vetoes.cleans.drop(resource)  # another node may have had the disk since
-            self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
+                self._mark_checker.clean_releases.drop(resource)  # another node may have had the disk since
+            self._held.apply_event(resource, lifecycle.StoreRead(lease.token if lease else None), lease)
             self._ledger.publish()
 
 
-def _grants(held: OnLun) -> set[tuple[ResourceId, int]]:
+def _grants(held: LeasesOnLun) -> set[tuple[ResourceId, int]]:
     """Name each lease. The volumes of a joint grant have one token, and end one by one."""
     return {(resource, each.lease.token) for resource, each in held.items()}

@@ -9,30 +9,33 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from enforcer.daemon.leases.ledger import Ledger
-from enforcer.daemon.leases.session_life import SessionLife
+from enforcer.daemon.leases.ledger import LeaseLedger
+from enforcer.daemon.leases.session_life import SessionLiveness
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 
 
 class Waivers:
-    """Tells whether a use can begin after the deadline."""
+    """Decides whether a use can begin after the deadline."""
 
-    def __init__(self, ledger: Ledger, session: SessionLife, disks: DiskAccess) -> None:
+    def __init__(self, ledger: LeaseLedger, session: SessionLiveness, disks: DiskAccess) -> None:
         self._ledger = ledger
         self._session = session
         self._disks = disks
 
-    def needed(self) -> bool:
-        """True once the deadline has passed."""
-        return not self._session.live()
+    def is_needed(self) -> bool:
+        """Return True once the deadline has passed."""
+        return not self._session.is_live()
 
-    def cover(self, devices: Iterable[DevNum]) -> bool:
-        """True if the guard waives the deadline for each guarded device of a use. Ask only when that is needed."""
-        guarded = list(filter(self._ledger.devices.table.guards, devices))
+    def covers(self, devices: Iterable[DevNum]) -> bool:
+        """Return True if the guard waives the deadline for each guarded device of a use.
+
+        Call it only when a waiver is needed.
+        """
+        guarded = list(filter(self._ledger.devices.table.is_guarded, devices))
         return bool(guarded) and all(map(self._disks.is_live, guarded))
 
     def end(self, lun: str) -> None:
-        """End those of a LUN from which this node was evicted. Raises KernelError, OSError."""
-        self._ledger.held.forfeit(self._ledger.held.on(lun))
+        """End the waivers of a LUN from which this node was evicted. Raises KernelError, OSError."""
+        self._ledger.held.forfeit(self._ledger.held.on_luns(lun))
         self._ledger.publish()

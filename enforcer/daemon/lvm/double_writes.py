@@ -24,58 +24,63 @@ WROTE = "wrote"  # a fact of the heir's message: the token of its lease
 
 
 class DoubleWrites:
-    """Hears each look at all leases of the store, on both sides of a hand-over."""
+    """Detects double writes from each snapshot of the store's leases, on both sides of a hand-over."""
 
     def __init__(self, me: Holder, devices: LeaseEntries, leases: Leases, wishes: Wishes, counts: WriteCounts) -> None:
         self._me, self._devices, self._leases, self._wishes, self._counts = me, devices, leases, wishes, counts
-        self._before: dict[ResourceId, dict[DevNum, int]] = {}  # the counts from which on writes matter
+        self._baselines: dict[ResourceId, dict[DevNum, int]] = {}  # the counts from which on writes matter
         self._messages: set[str] = set()  # of this node, by their names among the wishes
-        self._found: dict[ResourceId, DoubleUse] = {}
+        self._conflicts: dict[ResourceId, DoubleUse] = {}
 
-    def found(self) -> Mapping[ResourceId, DoubleUse]:
+    def conflicts(self) -> Mapping[ResourceId, DoubleUse]:
         """The conflicts that this node has found as a source. Each lasts until one of the two leases ends."""
-        return self._found
+        return self._conflicts
 
-    def begin(self, resources: Iterable[ResourceId]) -> None:
-        """An heir is about to get its answer, and may write before the next look."""
-        for held in filter(None, map(self._leases.of, resources)):
+    def start_counting(self, resources: Iterable[ResourceId]) -> None:
+        """Start counting an heir's writes.
+
+        It is about to get its answer, and may write before the next snapshot.
+        """
+        for held in filter(None, map(self._leases.get, resources)):
             if self._is_heir(held.lease):
                 self._has_written(held.lease.resource)
 
-    async def hear(self, stored: Sequence[HeldLease]) -> None:
-        """Raises nothing for the store's sake."""
+    async def on_snapshot(self, stored: Sequence[HeldLease]) -> None:
+        """Check the hand-overs in a snapshot for double writes. It raises no error of the store."""
         mine = {lease.resource: lease for lease, _ in self._leases.held() if lease.handover}
         others = partners(stored, self._me) if mine else {}
         both = {r: lease for r, lease in mine.items() if r in others and others[r].handover == lease.handover}
         heirs = {r: lease for r, lease in mine.items() if self._is_heir(lease)}
-        said = {(w.holder.node, w.facts.get(FOR), w.facts.get(WROTE)) for w in self._wishes.of_others(stored)}
-        warned = {r for r in both.keys() - heirs if (others[r].holder.node, str(r), str(others[r].token)) in said}
-        self._before = {r: counts for r, counts in self._before.items() if r in heirs or r in warned}
-        self._found = {r: use for r, use in self._found.items() if r in both}
+        published = {(w.holder.node, w.facts.get(FOR), w.facts.get(WROTE)) for w in self._wishes.of_others(stored)}
+        warned = {r for r in both.keys() - heirs if (others[r].holder.node, str(r), str(others[r].token)) in published}
+        self._baselines = {r: counts for r, counts in self._baselines.items() if r in heirs or r in warned}
+        self._conflicts = {r: use for r, use in self._conflicts.items() if r in both}
         for resource in filter(self._has_written, warned):
-            self._found[resource] = self._conflict(both[resource], others[resource].holder.node)
+            self._conflicts[resource] = self._conflict(both[resource], others[resource].holder.node)
         self._wishes.forget_lost(self._messages, stored)
-        await self._tell([lease for r, lease in heirs.items() if r in both and self._has_written(r)])
+        await self._publish([lease for r, lease in heirs.items() if r in both and self._has_written(r)])
 
     def _is_heir(self, lease: Lease) -> bool:
         return lease.handover is not None and lease.handover.goes_to(self._me)
 
     def _has_written(self, resource: ResourceId) -> bool:
         """True if this node has written to it since the first of these calls."""
-        before = self._before.setdefault(resource, {})
-        now = {dev: self._counts.of(dev) for dev in self._devices.counted_for(resource)}
+        before = self._baselines.setdefault(resource, {})
+        now = {dev: self._counts.changed_sectors(dev) for dev in self._devices.devices_keeping(resource)}
         grown = [count > before.setdefault(dev, count) for dev, count in now.items() if count is not None]
         return any(grown)
 
-    async def _tell(self, written: Sequence[Lease]) -> None:
+    async def _publish(self, written: Sequence[Lease]) -> None:
         """Keep one message in the store for each of these leases, and no other."""
         now = {f"{WROTE}-{lease.token}-{zlib.crc32(str(lease.resource).encode())}": lease for lease in written}
-        over, self._messages = self._messages - now.keys(), set(now)
-        for name in over:
-            await self._wishes.end(name)
+        outdated, self._messages = self._messages - now.keys(), set(now)
+        for name in outdated:
+            await self._wishes.withdraw(name)
         for name, lease in now.items():
-            await self._wishes.make(name, str(lease.resource), more={WROTE: str(lease.token)})
+            await self._wishes.publish(name, str(lease.resource), extra_facts={WROTE: str(lease.token)})
 
     def _conflict(self, lease: Lease, heir: str) -> DoubleUse:
-        says = f"{lease.facts.get('volume', 'it')} was handed over and is written on {heir}, but is still written"
-        return DoubleUse(self._me.node, self._me.boot_id, lease.resource, says, (self._me.node, heir))
+        description = (
+            f"{lease.facts.get('volume', 'it')} was handed over and is written on {heir}, but is still written"
+        )
+        return DoubleUse(self._me.node, self._me.boot_id, lease.resource, description, (self._me.node, heir))

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from enforcer.daemon.leases.wishes import FOR, GUEST, Wishes
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Handover, Lease
-from enforcer.storage.guests.qemu import QEMU, Process
+from enforcer.storage.guests.qemu import QEMU, GuestProcess
 from enforcer.util.clock import boot_ns
 
 HEIR = "heir"  # a fact: the guest, a slash, and the number of its new process
@@ -27,17 +27,17 @@ _HEIR = re.compile(r"(.+)/[0-9]+")
 
 @dataclass(frozen=True, slots=True)
 class GuestWish:
-    """One of another node."""
+    """The wish of a QEMU on another node."""
 
     resource: ResourceId
     guest: str
     handover: Handover  # that would fulfil it
     listens: bool  # its QEMU waits on a socket
-    minds_helpers: bool = False  # its QEMU does not start unless the guest's helpers get their volumes too
+    handles_helpers: bool = False  # its QEMU does not start unless the guest's helpers get their volumes too
 
     @classmethod
-    def read(cls, wish: Lease) -> GuestWish | None:
-        """None for a wish of another kind."""
+    def parse(cls, wish: Lease) -> GuestWish | None:
+        """Parse a wish, or return None for a wish of another kind."""
         facts = wish.facts
         heir = _HEIR.fullmatch(facts.get(HEIR, ""))
         guest = heir[1] if heir else facts.get(GUEST, "")
@@ -48,14 +48,14 @@ class GuestWish:
         return cls(ResourceId.parse(facts.get(FOR, "")), guest, handover, listens, _HELPERS in facts)
 
 
-class OwnWishes:
-    """Those of the QEMUs on this node, and which offers are for them."""
+class OwnGuestWishes:
+    """The wishes of the QEMUs on this node, and which offers are for them."""
 
     def __init__(self, wishes: Wishes) -> None:
         self._wishes = wishes
         self._until_ns: dict[str, int] = {}  # by guest: so long an offer without a process may answer a wish
 
-    async def make(self, request: int, resource: ResourceId, caller: Process, pid: int) -> None:
+    async def publish(self, request: int, resource: ResourceId, caller: GuestProcess, pid: int) -> None:
         """Write the wish of a caller, if it may be the target of a migration."""
         if not caller.guest or not caller.may_be_target:
             return
@@ -64,14 +64,14 @@ class OwnWishes:
             self._until_ns[caller.guest] = boot_ns() + PLAIN_NS
         guest = caller.guest if caller.incoming else ""
         helpers = {_HELPERS: "yes"} if caller.may_have_helpers else {}
-        await self._wishes.make(request, str(resource), guest, {HEIR: _heir(caller, pid), **helpers})
+        await self._wishes.publish(request, str(resource), guest, {HEIR: _heir(caller, pid), **helpers})
 
-    def is_for(self, offer: Handover, caller: Process, pid: int) -> bool:
+    def is_for(self, offer: Handover, caller: GuestProcess, pid: int) -> bool:
         """True if the offer names this process. Or only its name, if it listens or the offer must be one by hand."""
-        if offer.guest == caller.heir_as:
+        if offer.guest == caller.heir_name:
             return caller.incoming or boot_ns() > self._until_ns.get(caller.guest, 0)
         return offer.guest == _heir(caller, pid)
 
 
-def _heir(caller: Process, pid: int) -> str:
-    return f"{caller.heir_as}/{pid}"
+def _heir(caller: GuestProcess, pid: int) -> str:
+    return f"{caller.heir_name}/{pid}"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The leases that a command of LVM needs, as the group of one disk stands at this moment."""
+"""The leases that a command of LVM needs, from the current state of a disk's group."""
 
 from __future__ import annotations
 
@@ -10,24 +10,33 @@ from dataclasses import dataclass, field
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.lvm.groups import MOST_BYTES, Groups, Seen
+from enforcer.daemon.lvm.groups import MAX_BYTES, GroupReader, GroupSnapshot
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.volumes import CHANGE, METADATA, VOLUME, WISHES, around, inside, is_change, is_volume
+from enforcer.model.disks.volumes import (
+    CHANGE,
+    METADATA,
+    VOLUME,
+    WISHES,
+    child_resource,
+    is_change,
+    is_volume,
+    parent_resource,
+)
 from enforcer.model.lease import COPY, Lease
 from enforcer.model.lease_names import is_name
 from enforcer.storage import sources
 from enforcer.storage.identity import names
 from enforcer.storage.lvm import metadata
-from enforcer.storage.lvm.commands import Command
-from enforcer.storage.lvm.metadata import BadMetadata, Group, Volume
-from enforcer.stores.claims import all_readable
+from enforcer.storage.lvm.commands import LvmCommand
+from enforcer.storage.lvm.metadata import BadMetadata, Volume, VolumeGroupMetadata
+from enforcer.stores.claims import require_readable
 
 Places = Mapping[str, Collection[ResourceId]]  # by the UUID of a physical volume
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
-    """One look at a command and its group."""
+class LvmCommandNeed:
+    """The leases that one command needs on its group."""
 
     group: str  # for people
     key: str  # names the group on all nodes
@@ -42,66 +51,80 @@ class Need:
     @property
     def resources(self) -> frozenset[ResourceId]:
         """All that the command must hold."""
-        return frozenset({*(inside(disk, METADATA) for disk in self.disks), *self.volumes})
+        return frozenset({*(child_resource(disk, METADATA) for disk in self.disks), *self.volumes})
 
 
-class Needs:
-    """Raises OSError if the disk cannot be read, EnforcerError if the store cannot."""
+class LvmCommandNeeds:
+    """Works out the leases that LVM commands need.
 
-    def __init__(self, client: LeaseClient, devices: Catalogue, groups: Groups) -> None:
+    It raises OSError if the disk cannot be read, and EnforcerError if the store cannot.
+    """
+
+    def __init__(self, client: LeaseClient, devices: Catalogue, groups: GroupReader) -> None:
         self._client, self._devices, self._groups = client, devices, groups
 
-    async def of(self, command: Command, disk: Device, tid: int) -> Need:
-        """For task ``tid``, which runs the command and opens this disk."""
-        paths = command.emptied() or command.scope()
-        named = await asyncio.to_thread(_resolved, tid, paths) if paths else []
+    async def for_command(self, command: LvmCommand, disk: Device, tid: int) -> LvmCommandNeed:
+        """Return the need of task ``tid``, which runs the command and opens this disk."""
+        paths = command.emptied_disks() or command.scope()
+        named = await asyncio.to_thread(_resolve_paths, tid, paths) if paths else []
         # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
         of_copy = command.name == "vgimportclone"
         asked = filter(None, named) if of_copy else ()
         try:  # pvck repairs one disk, and must do so beside the uses of its group
-            seen = await self._groups.on(dict.fromkeys((disk.dev, *asked)), label_is_enough=command.name != "pvck")
+            snapshot = await self._groups.read_group(
+                dict.fromkeys((disk.dev, *asked)), label_is_enough=command.name != "pvck"
+            )
         except BadMetadata:
-            seen = Seen((), {disk.dev: "?"})
-        here = {uuid: self._resources(dev) for dev, uuid in seen.disks.items() if self._resources(dev)}
-        here[seen.disks[disk.dev]] = disk.resources
+            snapshot = GroupSnapshot((), {disk.dev: "?"})
+        here = {uuid: self._resources(dev) for dev, uuid in snapshot.disks.items() if self._resources(dev)}
+        here[snapshot.disks[disk.dev]] = disk.resources
         disks = frozenset(resource for resources in here.values() for resource in resources)
-        if not seen.states:
-            return Need(f"the group on {disk.name}", str(disk.resources[0]), disks, labelled=bool(seen.disks[disk.dev]))
-        group = seen.states[0]
-        backup = await asyncio.to_thread(_backup, tid, command.backup()) if command.backup() else None
-        meant = await self._meant(named, group, here)
-        wanted = command.volumes(group, meant if command.emptied() else (), backup) if meant or not paths else []
+        if not snapshot.states:
+            return LvmCommandNeed(
+                f"the group on {disk.name}", str(disk.resources[0]), disks, labelled=bool(snapshot.disks[disk.dev])
+            )
+        group = snapshot.states[0]
+        backup = await asyncio.to_thread(_read_backup, tid, command.backup_path()) if command.backup_path() else None
+        meant = await self._possible_uuids(named, group, here)
+        wanted = (
+            command.affected_volumes(group, meant if command.emptied_disks() else (), backup)
+            if meant or not paths
+            else []
+        )
         missing = {uuid: self._groups.places(uuid) for uuid in group.disks - here.keys()}
-        return Need(
+        return LvmCommandNeed(
             group.name,
             group.uuid,
             disks,
             known=True,
-            member=seen.disks[disk.dev] in group.disks,
+            member=snapshot.disks[disk.dev] in group.disks,
             volumes=await self._claims(group, wanted, here, missing, of_copy=of_copy) if wanted else {},
             missing=frozenset().union(*missing.values()),
             complete=not missing,
         )
 
-    async def whole_disks(self, need: Need) -> frozenset[ResourceId]:
-        """For a group that is leased whole: its disks, and of the missing ones those that another node has."""
-        away = {*need.missing, *(around(around(claim)) for claim in need.volumes)} - need.disks
-        theirs = [lease.resource for lease in await self._of_others()] if away else []
-        return need.disks | {disk for disk in away if any(map(disk.meets, theirs))}
+    async def whole_disks(self, need: LvmCommandNeed) -> frozenset[ResourceId]:
+        """Return the disks of a group that is leased whole, and the missing ones that another node has."""
+        away = {*need.missing, *(parent_resource(parent_resource(claim)) for claim in need.volumes)} - need.disks
+        theirs = [lease.resource for lease in await self._others_leases()] if away else []
+        return need.disks | {disk for disk in away if any(map(disk.overlaps, theirs))}
 
     async def _claims(
-        self, group: Group, wanted: list[Volume], here: Places, missing: Places, *, of_copy: bool
+        self, group: VolumeGroupMetadata, wanted: list[Volume], here: Places, missing: Places, *, of_copy: bool
     ) -> dict[ResourceId, str]:
-        """This node may never have seen a disk, or may take a copy for it. The leases of its users have its name."""
+        """Return the resources that keep other nodes from these volumes, each with its volume's name.
+
+        This node may never have seen a disk, or may take a copy for it. The leases of its users have its name.
+        """
         places = {**missing, **here}
         parts = {VOLUME + names.sanitise(part.uuid): part for part in group.tied_to(wanted)}
         found = {(place, key) for key, part in parts.items() for uuid in part.disks() for place in places[uuid]}
-        leases = [] if of_copy and all(places.values()) else await self._of_others()
+        leases = [] if of_copy and all(places.values()) else await self._others_leases()
         if not missing:  # a missing disk may be the very LUN that a rule calls a copy by mistake
             of_parts = (each for each in leases if each.resource.path and each.resource.path[-1] in parts)
             leases = [each for each in of_parts if not self._is_apart(each, here)]
         theirs = [each.resource for each in leases]
-        elsewhere = {(around(r), r.path[-1]) for r in theirs if r.path and r.path[-1] in parts} - found
+        elsewhere = {(parent_resource(r), r.path[-1]) for r in theirs if r.path and r.path[-1] in parts} - found
         labels = await self._labels(disk for disk, _ in elsewhere)
         # vgimportclone gives new UUIDs to the disks of a copy, but not to its volumes.
         found |= {(disk, key) for disk, key in elsewhere if not labels[disk] or labels[disk] in group.disks}
@@ -111,10 +134,10 @@ class Needs:
             found |= {(disk, min(unseen.values())) for disk, uuid in labels.items() if uuid is None or uuid in unseen}
         shown = {part.name: whole.name for whole in parts.values() if whole.visible for part in group.parts(whole)}
         shown |= {part.name: part.name for part in parts.values() if part.visible or part.name not in shown}
-        return {inside(place, key, CHANGE): shown[parts[key].name] for place, key in sorted(found)}
+        return {child_resource(place, key, CHANGE): shown[parts[key].name] for place, key in sorted(found)}
 
     def _is_apart(self, lease: Lease, here: Places) -> bool:
-        """Tell whether a lease is on other LUNs than the whole group here, and one of the two is called a copy."""
+        """Return True if a lease is on other LUNs than the group here, and one of the two is a declared copy."""
         disks = [disk for place in here.values() for disk in place]
         if any(disk.lun == lease.resource.lun for disk in disks):
             return False
@@ -127,15 +150,15 @@ class Needs:
         asked = list(set(disks))
         return dict(zip(asked, await asyncio.gather(*map(self._groups.label_at, asked)), strict=True))
 
-    async def _of_others(self) -> list[Lease]:
-        leases = all_readable(await self._client.store.leases())
+    async def _others_leases(self) -> list[Lease]:
+        leases = require_readable(await self._client.store.leases())
         return [held.lease for held in leases if not self._client.is_mine(held)]
 
     def _resources(self, dev: DevNum) -> tuple[ResourceId, ...]:
         known = self._devices.known.get(dev)
         return known.device.resources if known is not None else ()
 
-    async def _meant(self, named: list[DevNum | None], group: Group, here: Places) -> set[str]:
+    async def _possible_uuids(self, named: list[DevNum | None], group: VolumeGroupMetadata, here: Places) -> set[str]:
         """The UUIDs that these devices may have. A path that leads nowhere here may mean any disk to LVM."""
         found = set[str]()
         for dev in named:
@@ -155,12 +178,12 @@ def _is_shared_disk(resource: ResourceId) -> bool:
     return not no_disk and not names.is_node_only(resource.lun)
 
 
-def _resolved(tid: int, paths: list[str]) -> list[DevNum | None]:
+def _resolve_paths(tid: int, paths: list[str]) -> list[DevNum | None]:
     return [sources.resolve(tid, os.fsencode(path)) for path in paths]
 
 
-def _backup(tid: int, path: str) -> Group | None:
+def _read_backup(tid: int, path: str) -> VolumeGroupMetadata | None:
     try:
-        return metadata.parse(sources.content(tid, os.fsencode(path), MOST_BYTES))
+        return metadata.parse(sources.read_file(tid, os.fsencode(path), MAX_BYTES))
     except (OSError, BadMetadata):
         return None

@@ -16,22 +16,22 @@ from functools import partial
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.checks.grant_reads import GrantReads
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.volume_loads import VolumeTable
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.lvm.comparison import fits, is_behind
-from enforcer.daemon.lvm.groups import Groups, Seen
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.lvm.groups import GroupReader, GroupSnapshot
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import lies_on_volumes
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.disks.volumes import has_volume_extents
+from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.storage import parttable
 from enforcer.storage.identity import names
 from enforcer.storage.identity.stack import read_layer
 from enforcer.storage.lvm import tables
-from enforcer.storage.lvm.maps import VolumeMaps, on_disks
+from enforcer.storage.lvm.maps import VolumeMaps, targets_on_disks
 from enforcer.storage.lvm.metadata import Volume
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
@@ -42,89 +42,93 @@ COMMAND_NS = 2_000_000_000  # for so long, the activations of one command share 
 MARK = "lvm-metadata"  # as the veto in the audit log
 
 
-class Behind(NamedTuple):
-    """A map that should get another table, and the look at its group that says so."""
+class StaleMap(NamedTuple):
+    """A map that should get another table, with the snapshot of its group that shows this."""
 
     table: VolumeTable
-    seen: Seen
+    snapshot: GroupSnapshot
 
 
-class _Compared(NamedTuple):
+class _MapComparison(NamedTuple):
     """The maps on some disks, and what they were compared with."""
 
-    seen: Seen
+    snapshot: GroupSnapshot
     old: dict[DevNum, str]
-    behind: dict[DevNum, Behind]
+    behind: dict[DevNum, StaleMap]
 
 
 class OldMaps:
-    """Compares before each use, and every few seconds for people. ``names``: GROUP/VOLUME of what was old then."""
+    """Compares maps with their groups before each use, and every few seconds for reports.
+
+    ``names`` has the GROUP/VOLUME of the maps that were old at the last of those.
+    """
 
     def __init__(
         self,
         devices: Catalogue,
         maps: VolumeMaps,
-        groups: Groups,
-        uses: Uses,
+        groups: GroupReader,
+        uses: UseCounts,
         notice: Callable[[str, str], None],
-        on_groups: Callable[[Iterable[Seen]], None],
+        on_groups: Callable[[Iterable[GroupSnapshot]], None],
     ) -> None:
-        """``on_groups`` hears of the groups that a regular look has read."""
+        """Set up the comparison. ``on_groups`` gets the groups that a periodic comparison has read."""
         self._on_groups = on_groups
         self._devices, self._maps, self._groups, self._uses, self._notice = devices, maps, groups, uses, notice
         self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
-        self._known: tuple[Known, ...] | None = None  # the devices, when all tables were last read
-        self._on: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
-        self._compared: dict[tuple[DevNum, ...], _Compared] = {}
-        self._told, self._looking = set[str](), asyncio.Lock()
-        self._last: tuple[Hashable, int, Seen] = None, 0, Seen((), {})  # for whom a group was read last, and when
+        self._known: tuple[KnownDevice, ...] | None = None  # the devices, when all tables were last read
+        self._tables_by_disks: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
+        self._compared: dict[tuple[DevNum, ...], _MapComparison] = {}
+        self._reported, self._lock = set[str](), asyncio.Lock()
+        # For whom a group was read last, and when.
+        self._last: tuple[Hashable, int, GroupSnapshot] = None, 0, GroupSnapshot((), {})
         self.names = frozenset[str]()
-        self.on_look: Callable[[Mapping[DevNum, Behind]], None] = lambda _: None
+        self.on_stale_maps: Callable[[Mapping[DevNum, StaleMap]], None] = lambda _: None
 
-    async def against_use(
+    async def check_use(
         self, devices: Iterable[Device], reads: GrantReads, exact: Container[DevNum] = ()
     ) -> Denied | None:
-        """Why one of these devices, or a volume below them, must not be written to.
+        """Return a denial if one of these devices, or a volume below them, must not be written to.
 
         The maps in ``exact`` must not even be behind their group, as that of a volume is which has grown.
         """
         known = self._devices.known
         for dev in dict.fromkeys(dev for device in devices for dev in (device.dev, *device.below)):
-            if dev in known and not lies_on_volumes(known[dev].device):
+            if dev in known and not has_volume_extents(known[dev].device):
                 continue
-            found = known[dev].found if dev in known else None
+            found = known[dev].scanned if dev in known else None
             try:
-                table = await asyncio.to_thread(self._table, dev)
+                table = await asyncio.to_thread(self._read_table, dev)
             except (OSError, EnforcerError) as error:
-                return Denied(Standing.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
+                return Denied(LeaseStatus.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
             self._tables[dev] = found, table  # only for the regular look: each use reads the table anew
-            if table is not None and (denied := await self.against_table(table, reads=reads, exact=dev in exact)):
+            if table is not None and (denied := await self.check_table(table, reads=reads, exact=dev in exact)):
                 return denied
         return None
 
-    async def against_table(
+    async def check_table(
         self, table: VolumeTable, command: Hashable = None, *, reads: GrantReads | None = None, exact: bool = False
     ) -> Denied | None:
-        """Why the table is not what the group says.
+        """Return a denial if the table does not match its group.
 
         ``command`` names who activates the volume. That takes no lease, and the first use compares anew. So the group
-        as it was read for the same command is enough to permit it, and so is a read after the same grant for a use.
-        A refusal always goes by the disks.
+        as it was read for the same command is enough to permit it, and so is a read after the same grant for a use. A
+        refusal always goes by the disks.
         """
         read_for, read_ns, seen = self._last
         if command is not None and command == read_for and boot_ns() - read_ns < COMMAND_NS and fits(table, seen):
             return None
         try:
             if reads is not None:
-                seen = await reads.once(table.disks, partial(self._groups.on, table.disks, reads.starts))
+                seen = await reads.read_once(table.disks, partial(self._groups.read_group, table.disks, reads.starts))
                 if _is_current(table, seen, exact=exact):
                     return None
-            seen = await self._groups.on(table.disks)
+            seen = await self._groups.read_group(table.disks)
             self._last = command, boot_ns(), seen
         except (OSError, EnforcerError) as error:
-            why = f"the map of {table.name} cannot be compared with its group: {error}"
+            reason = f"the map of {table.name} cannot be compared with its group: {error}"
             remedy = "vgck; see the kernel's log for its disks"
-            return Denied(Standing.UNKNOWN, why, remedy=remedy, veto=MARK, unread=True)
+            return Denied(LeaseStatus.UNKNOWN, reason, remedy=remedy, veto=MARK, unread=True)
         if _is_current(table, seen, exact=exact):
             return None
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
@@ -133,9 +137,9 @@ class OldMaps:
         if group and volume and not tables.became_part(table.volume, table.uuid, group):
             updates = self._partition_updates(seen, group.tied_to([volume]))
             remedy = "; ".join([*updates, f"lvchange --refresh {group.name}/{volume.name}"])
-        return Denied(Standing.UNKNOWN, f"the map of {table.name} is older than its group", remedy=remedy, veto=MARK)
+        return Denied(LeaseStatus.UNKNOWN, f"the map of {table.name} is older than its group", remedy=remedy, veto=MARK)
 
-    def _partition_updates(self, seen: Seen, volumes: Iterable[Volume]) -> list[str]:
+    def _partition_updates(self, seen: GroupSnapshot, volumes: Iterable[Volume]) -> list[str]:
         """List the commands for partitions that have grown elsewhere. No map can reach beyond their old ends here."""
         ends = [(uuid, at + s.length // s.stripes) for each in volumes for s in each.segments for uuid, at in s.areas]
         known = self._devices.known
@@ -147,70 +151,74 @@ class OldMaps:
         return list(dict.fromkeys(commands))
 
     async def run(self) -> None:
-        """For ever."""
+        """Compare all maps periodically, forever."""
         while True:
             await asyncio.sleep(EVERY_S)
             try:
-                await self.look()
+                await self.compare_all()
             except Exception:
                 log.exception("comparing maps with their groups failed; retrying")
 
-    async def look(self) -> None:
-        """Compare all guarded maps. Say it if one is in use: only the lease protects its data now."""
-        async with self._looking:
-            await self._look()
+    async def compare_all(self) -> None:
+        """Compare all guarded maps.
 
-    async def _look(self) -> None:
-        await self._follow_maps()
-        seen, old, used = dict[DevNum, Seen](), set[str](), set[str]()
-        behind = dict[DevNum, Behind]()
-        async for disks in in_portions(self._on):
+        Report an old one that is in use, because only the lease protects its data now.
+        """
+        async with self._lock:
+            await self._compare_all()
+
+    async def _compare_all(self) -> None:
+        await self._refresh_tables()
+        seen, old, used = dict[DevNum, GroupSnapshot](), set[str](), set[str]()
+        behind = dict[DevNum, StaleMap]()
+        async for disks in in_batches(self._tables_by_disks):
             if not seen.keys() >= set(disks):
                 try:
-                    now = await self._groups.on(disks)  # each time, because another node may have changed the group
+                    # Each time, because another node may have changed the group.
+                    now = await self._groups.read_group(disks)
                 except (OSError, EnforcerError):
-                    now = Seen((), {})
+                    now = GroupSnapshot((), {})
                 seen.update(dict.fromkeys((*disks, *now.disks), now))
             if (now := seen[disks[0]]).disks:
-                _, found, there = await self._compare(disks, now)
-                behind.update(there)
+                _, found, stale = await self._compare(disks, now)
+                behind.update(stale)
                 old.update(found.values())
-                used.update([found[dev] async for dev in in_portions(found) if self._uses.permitted(dev)])
+                used.update([found[dev] async for dev in in_batches(found) if self._uses.permitted_count(dev)])
         self._on_groups(seen.values())
-        self.on_look(behind)
+        self.on_stale_maps(behind)
         used &= self.names  # for a moment it is so while LVM changes a volume here
-        for name in sorted(used - self._told):
-            way = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"
-            said = f"{name} is in use here, and its group has lost it: {way}"
-            log.critical("%s", said)
-            self._notice("alarm", said)
-        self.names, self._told = frozenset(old), used
+        for name in sorted(used - self._reported):
+            remedy = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"
+            message = f"{name} is in use here, and its group has lost it: {remedy}"
+            log.critical("%s", message)
+            self._notice("alarm", message)
+        self.names, self._reported = frozenset(old), used
 
-    async def _compare(self, disks: tuple[DevNum, ...], seen: Seen) -> _Compared:
+    async def _compare(self, disks: tuple[DevNum, ...], seen: GroupSnapshot) -> _MapComparison:
         """Compare the maps on these disks again, if one of them or the group has changed."""
-        if disks not in self._compared or self._compared[disks].seen != seen:
-            found = _Compared(seen, {}, {})
-            async for dev, table in in_portions(self._on[disks].items()):
+        if disks not in self._compared or self._compared[disks].snapshot != seen:
+            found = _MapComparison(seen, {}, {})
+            async for dev, table in in_batches(self._tables_by_disks[disks].items()):
                 if not (fitting := fits(table, seen)):
                     found.old[dev] = table.name
                 if not fitting or is_behind(table, seen):
-                    found.behind[dev] = Behind(table, seen)
+                    found.behind[dev] = StaleMap(table, seen)
             self._compared[disks] = found
         return self._compared[disks]
 
-    async def _follow_maps(self) -> None:
-        """Read the table of each map that was looked at since. Every uevent of a map leads to such a look."""
+    async def _refresh_tables(self) -> None:
+        """Read the table of each map that was rescanned meanwhile. Every uevent of a map causes a rescan."""
         known = tuple(self._devices.known.values())
         if self._known is not None and len(known) == len(self._known) and all(map(operator.is_, known, self._known)):
             return
         watched = (k for k in known if k.guarding.guarded or k.device.error_table)
-        found = {k.device.dev: k.found for k in watched if lies_on_volumes(k.device)}
+        found = {k.device.dev: k.scanned for k in watched if has_volume_extents(k.device)}
         self._tables = await asyncio.to_thread(self._read_tables, found) if found else {}
         self._known = known if len(self._tables) == len(found) else None  # what could not be read is tried again
-        self._on, self._compared = {}, {}
+        self._tables_by_disks, self._compared = {}, {}
         for dev, (_, table) in self._tables.items():
             if table is not None:
-                self._on.setdefault(table.disks, {})[dev] = table
+                self._tables_by_disks.setdefault(table.disks, {})[dev] = table
 
     def _read_tables(
         self, found: dict[DevNum, Device | None]
@@ -218,11 +226,11 @@ class OldMaps:
         read = {dev: kept for dev in found if (kept := self._tables.get(dev)) and kept[0] is found[dev]}
         for dev in found.keys() - read.keys():
             with contextlib.suppress(OSError, EnforcerError):
-                read[dev] = found[dev], self._table(dev)
+                read[dev] = found[dev], self._read_table(dev)
         return read
 
-    def _table(self, dev: DevNum) -> VolumeTable | None:
-        """None unless it is a volume right on disks. Raises OSError, Unreadable."""
+    def _read_table(self, dev: DevNum) -> VolumeTable | None:
+        """Read the table of a volume that lies directly on disks, else None. Raises OSError, Unreadable."""
         layer = read_layer(self._maps.disks.root, dev)
         uuid = names.lvm_uuid(layer.dm_uuid)
         lower = (self._devices.known.get(each) for each in layer.below)
@@ -230,10 +238,10 @@ class OldMaps:
         if uuid is None or not disks:
             return None
         targets = self._maps.targets(dev)
-        if not on_disks(targets, disks) and not tables.fails_all(targets):
+        if not targets_on_disks(targets, disks) and not tables.is_error_table(targets):
             return None  # it is just leaving its disks
-        return VolumeTable.of(layer.dm_name, uuid, targets, disks)
+        return VolumeTable.from_targets(layer.dm_name, uuid, targets, disks)
 
 
-def _is_current(table: VolumeTable, seen: Seen, *, exact: bool) -> bool:
+def _is_current(table: VolumeTable, seen: GroupSnapshot, *, exact: bool) -> bool:
     return fits(table, seen) and not (exact and is_behind(table, seen))

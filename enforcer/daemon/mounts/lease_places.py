@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import HeldLease
 from enforcer.model.mounted import GuardedMount
@@ -18,7 +18,7 @@ from enforcer.util.errors import EnforcerError
 _BOARD_S = 2.0
 
 
-async def with_places(
+async def with_mount_points(
     boot_id: str, own: Callable[[], Collection[GuardedMount]], board: MountBoard | None, stored: Sequence[HeldLease]
 ) -> tuple[HeldLease, ...]:
     """Return the leases with the fact ``target``, as far as their holders report their mounts."""
@@ -27,15 +27,15 @@ async def with_places(
     if board is not None and lacking - {boot_id}:
         with contextlib.suppress(EnforcerError, TimeoutError):
             async with asyncio.timeout(_BOARD_S):
-                mounts = {each.boot_id: each.mounts for each in (await board.read()).values()}
+                mounts = {each.boot_id: each.mounts for each in (await board.read_mounts()).values()}
     mounts[boot_id] = tuple(own())
     places = {
         (boot, whole): mount.targets[0]
         for boot in lacking
-        async for mount in in_portions(mounts.get(boot, ()))
+        async for mount in in_batches(mounts.get(boot, ()))
         if mount.targets
         for resource in mount.resources
-        for whole in ResourceId.parse(resource).wholes()
+        for whole in ResourceId.parse(resource).with_ancestors()
     }
 
     def placed(held: HeldLease) -> HeldLease:
@@ -44,4 +44,4 @@ async def with_places(
             return held
         return replace(held, lease=replace(lease, facts={**lease.facts, "target": target}))
 
-    return tuple([placed(held) async for held in in_portions(stored)])
+    return tuple([placed(held) async for held in in_batches(stored)])

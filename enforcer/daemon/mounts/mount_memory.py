@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What was mounted when the daemon last looked, for the next daemon of the same boot.
+"""Save the known mounts for the next daemon of the same boot.
 
-The kernel's table tells which filesystems are mounted, but not by whom, and not which have ended since.
+The kernel's table shows which filesystems are mounted, but not by whom, and not which have ended since.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ class MountMemory:
     def __init__(self, path: Path, boot_id: str) -> None:
         self._path, self._boot_id = path, boot_id
 
-    def recall(self) -> Mapping[str, GuardedMount] | None:
-        """By id; None if no daemon of this boot has written anything."""
+    def load(self) -> Mapping[str, GuardedMount] | None:
+        """Load the mounts by id, or return None if no daemon of this boot has written any."""
         try:
             head, *mounts = map(json.loads, self._path.read_bytes().splitlines())
             if head["boot_id"] != self._boot_id:
@@ -37,8 +37,8 @@ class MountMemory:
             log.warning("%s cannot be read (%s): who has mounted what is not known any more", self._path, error)
             return None
 
-    def keep(self, mounts: Collection[GuardedMount]) -> None:
-        """Not for the loop: it writes a file. Raises OSError."""
+    def save(self, mounts: Collection[GuardedMount]) -> None:
+        """Write the mounts to the file. Do not call it on the event loop. Raises OSError."""
         lines = [to_json({"boot_id": self._boot_id})]
-        lines += (to_json(mount.facts()) for mount in mounts)  # one by one: no other thread runs during one to_json
+        lines += (to_json(mount.as_json()) for mount in mounts)  # one by one: no other thread runs during one to_json
         atomic_file.write(self._path, "\n".join(lines) + "\n")

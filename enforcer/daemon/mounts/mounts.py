@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which filesystems on guarded devices are mounted on this node, where, since when, and by whom.
+"""Track this node's mounts of guarded devices: where, since when, and by whom.
 
 A new filesystem has no mount point at first: its caller attaches it after the kernel's event. So mount points are read
 a moment later, and in one go for all that were mounted meanwhile.
@@ -18,13 +18,13 @@ from pathlib import Path
 
 from enforcer.audit.record import stamp
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.base.ticks import next_tick, wait_until
-from enforcer.daemon.control.events import News
+from enforcer.daemon.control.events import EventPublisher
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.mounts.mount_memory import MountMemory
-from enforcer.daemon.mounts.superblocks import Mounter, Superblock, Superblocks
+from enforcer.daemon.mounts.superblocks import Mounter, Superblock, SuperblockTracker
 from enforcer.daemon.requests import callers
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
@@ -41,8 +41,8 @@ from enforcer.util.escape import from_bytes
 log = logging.getLogger(__name__)
 EVERY_S = 3.0  # how often to ask for changes of which no event tells
 SOON_S = 0.1  # after an event
-LOOKS = 10  # for the mount point of a filesystem whose caller has not said where to
-MOST_PERMITS = 1024  # that are remembered until their mounts are done
+MAX_SCANS = 10  # for the mount point of a filesystem whose caller has not said where to
+MAX_PERMITS = 1024  # that are remembered until their mounts are done
 
 
 class MountEnd(StrEnum):
@@ -53,172 +53,177 @@ class MountEnd(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
-    """By what is noticed that something has changed without an event."""
+class _ChangeCounters:
+    """Counters that reveal a change for which no event came."""
 
     devices: int = -1
     policy: int = -1
     lost: int = -1
 
 
-class Mounts:
-    """Tells ``news`` of them. All methods run on the daemon's loop."""
+class MountTracker:
+    """Tracks the mounts, and emits events for them. All methods run on the daemon's loop."""
 
     def __init__(
         self,
         devices: Devices,
         tables: Tables,
         policy: CurrentPolicy,
-        news: News,
+        news: EventPublisher,
         memory: MountMemory,
         root: Path,
         *,
         changed: Callable[[str, GuardedMount], None],
         found: Callable[[Device, GuardedMount], None],
     ) -> None:
-        """``root``: where /proc and /sys are. ``changed(event, mount)`` hears of mounts and umounts.
+        """Start without known mounts.
 
-        ``found`` hears of each filesystem that was mounted without a daemon.
+        ``root`` is where /proc and /sys are. ``changed(event, mount)`` is called for mounts and umounts, and ``found``
+        for each filesystem that was mounted without a daemon.
         """
         self._found = found
         self._devices, self._tables, self._policy, self._news = devices, tables, policy, news
         self._memory, self._root = memory, root
         self.changed = changed
         self._before: dict[str, GuardedMount] | None = None  # by device: what the daemon before this one knew
-        self._kept: tuple[GuardedMount, ...] = ()
-        self._keep_at = 0.0
-        self._blocks = Superblocks(tables)
-        self._told: dict[str, GuardedMount] = {}
+        self._saved: tuple[GuardedMount, ...] = ()
+        self._save_at = 0.0
+        self._superblocks = SuperblockTracker(tables)
+        self._reported: dict[str, GuardedMount] = {}
         self._permits: dict[int, tuple[Intent, str]] = {}  # and the rule that has decided
-        self._seen = _Seen()
+        self._counters = _ChangeCounters()
         self._wake = asyncio.Event()
 
-    def now(self) -> Collection[GuardedMount]:
-        """All of them, as they were told."""
-        return self._told.values()
+    def current(self) -> Collection[GuardedMount]:
+        """Return all mounts, as they were reported."""
+        return self._reported.values()
 
-    def judged(self, intent: Intent, verdict: Verdict) -> None:
-        """A request has its verdict. Who may mount is remembered until the mount is done."""
+    def on_verdict(self, intent: Intent, verdict: Verdict) -> None:
+        """Remember the caller of a permitted mount until the mount is done."""
         if intent.kind is UseKind.MOUNT and verdict.effect is not Effect.REFUSE:
             self._permits[intent.id] = intent, verdict.rule
-            while len(self._permits) > MOST_PERMITS:
+            while len(self._permits) > MAX_PERMITS:
                 self._permits.pop(next(iter(self._permits)))
 
-    def hear(self, event: KernelEvent) -> None:
-        """An event of the kernel. Only some of them are about mounts."""
+    def on_kernel_event(self, event: KernelEvent) -> None:
+        """Handle a kernel event if it is about a mount."""
         match event.kind:
             case EventKind.MOUNT_DONE:
                 intent, rule = self._permits.pop(event.intent, (None, ""))
                 if event.error or not event.object:
                     return
-                self._blocks.mounted(event, _mounter(event, intent, rule))
+                self._superblocks.on_mounted(event, _mounter(event, intent, rule))
             case EventKind.SB_GONE:
-                block = self._blocks.gone(event)
-                if block is not None and block.id in self._told:
-                    self._over(block, MountEnd.UNMOUNTED)  # now, so that it is told before the end of the lease
+                block = self._superblocks.on_gone(event)
+                if block is not None and block.id in self._reported:
+                    self._report_end(block, MountEnd.UNMOUNTED)  # now, so that it is told before the end of the lease
             case EventKind.UMOUNT:
-                self._blocks.unmounted(event.dev)
+                self._superblocks.on_unmounted(event.dev)
             case _:
                 return
         self._wake.set()
 
-    async def begin(self) -> None:
-        """Tell all that is mounted. If a daemon of this boot ran before, hear what has changed since."""
-        remembered = await asyncio.to_thread(self._memory.recall)
+    async def start(self) -> None:
+        """Report all mounts. If a daemon of this boot ran before, also report what has changed since."""
+        remembered = await asyncio.to_thread(self._memory.load)
         self._before = None if remembered is None else {mount.dev: mount for mount in remembered.values()}
-        await self.look()
+        await self.refresh()
         self._before = self._before or {}
-        there = {str(block.dev): block for block in self._blocks.all()}
+        present = {str(block.dev): block for block in self._superblocks.all()}
         for dev, mount in list(self._before.items()):
-            if not self._devices.uses.unseen and (dev not in there or not _is(mount, there[dev])):
+            if not self._devices.uses.first_scan_pending and (
+                dev not in present or not _is_same_mount(mount, present[dev])
+            ):
                 del self._before[dev]
                 self.changed(GONE, mount)
 
     async def run(self) -> None:
-        """For ever: tell what has changed."""
+        """Report and save the changes, in an endless loop."""
         try:
             while True:
-                until = self._keep_at if self._keep_at > time.monotonic() else next_tick(EVERY_S)
+                until = self._save_at if self._save_at > time.monotonic() else next_tick(EVERY_S)
                 await wait_until(until, self._wake)
                 if time.monotonic() < until:  # an event has come
                     await asyncio.sleep(SOON_S)
                 self._wake.clear()
                 try:
-                    await self.look()
-                    if tuple(self._told.values()) != self._kept:
-                        await asyncio.to_thread(self._keep)
+                    await self.refresh()
+                    if tuple(self._reported.values()) != self._saved:
+                        await asyncio.to_thread(self._save)
                 except Exception:
                     log.exception("cannot report the mounts; retrying")
         finally:
-            self._keep_at = 0.0
-            self._keep()
+            self._save_at = 0.0
+            self._save()
 
-    def _keep(self) -> None:
+    def _save(self) -> None:
         """Write down what is mounted, if that has changed, and not too often."""
-        now = tuple(self._told.values())
-        if now != self._kept and time.monotonic() >= self._keep_at:
-            self._keep_at = time.monotonic() + EVERY_S
+        now = tuple(self._reported.values())
+        if now != self._saved and time.monotonic() >= self._save_at:
+            self._save_at = time.monotonic() + EVERY_S
             try:
-                self._memory.keep(now)
-                self._kept = now
+                self._memory.save(now)
+                self._saved = now
             except OSError as error:
                 log.error("the next enforcerd will not know what was mounted: %s", error)
 
-    async def look(self) -> None:
-        """Tell all that has changed until now."""
-        await self._without_an_event()
-        changed = self._blocks.take_changed()
+    async def refresh(self) -> None:
+        """Report all changes up to now."""
+        await self._find_silent_changes()
+        changed = self._superblocks.take_changed()
         guarded = {block: known for block in changed if (known := self._guarded(block.dev)) is not None}
         where: Mapping[DevNum, tuple[Mount, ...]] = {}
         if guarded:
-            where = await asyncio.to_thread(_where, self._root, tuple(guarded))
-        async for block in in_portions(changed):
-            if block.over:
+            where = await asyncio.to_thread(_find_mount_points, self._root, tuple(guarded))
+        async for block in in_batches(changed):
+            if block.end_reported:
                 continue
             if block in guarded:
-                self._tell(block, guarded[block], where.get(block.dev, ()))
+                self._report_mount(block, guarded[block], where.get(block.dev, ()))
             elif not block.gone and block.dev in self._devices.known:  # a mount may outlast its disk
-                self._over(block, MountEnd.UNGUARDED)
+                self._report_end(block, MountEnd.UNGUARDED)
             if block.gone:
-                self._over(block, MountEnd.UNMOUNTED)
+                self._report_end(block, MountEnd.UNMOUNTED)
 
-    async def _without_an_event(self) -> None:
-        """The policy may have changed, or a device, or an event was lost."""
-        stats, before = self._tables.stats.get(0), self._seen
+    async def _find_silent_changes(self) -> None:
+        """Find the changes without an event: of the policy, of a device, or after lost events."""
+        stats, before = self._tables.stats.get(0), self._counters
         lost = int(stats.events_lost) if stats is not None else 0
-        self._seen = _Seen(self._devices.catalogue.changes, self._policy.now.generation, lost)
+        self._counters = _ChangeCounters(self._devices.catalogue.changes, self._policy.now.generation, lost)
         if lost != before.lost:
-            await self._blocks.compare()
-        if (before.devices, before.policy) == (self._seen.devices, self._seen.policy):
+            await self._superblocks.resync()
+        if (before.devices, before.policy) == (self._counters.devices, self._counters.policy):
             return
-        older = [dev async for dev in in_portions(self._devices.known) if self._is_older(dev)]
-        self._blocks.are_older(older)
-        async for block in in_portions(self._blocks.all()):
-            known, told = self._guarded(block.dev), self._told.get(block.id)
-            if (known is None) != (told is None) or (known and told and told.resources != _resources(known)):
-                self._blocks.look_at(block)
+        older = [dev async for dev in in_batches(self._devices.known) if self._is_older(dev)]
+        self._superblocks.set_older(older)
+        async for block in in_batches(self._superblocks.all()):
+            known, reported = self._guarded(block.dev), self._reported.get(block.id)
+            if (known is None) != (reported is None) or (
+                known and reported and reported.resources != _resources(known)
+            ):
+                self._superblocks.mark_changed(block)
 
     def _is_older(self, dev: DevNum) -> bool:
         known = self._devices.known.get(dev)
         return known is not None and known.device.used_by_mount
 
-    def _guarded(self, dev: DevNum) -> Known | None:
+    def _guarded(self, dev: DevNum) -> KnownDevice | None:
         known = self._devices.known.get(dev)
         return known if known is not None and known.guarding.guarded else None
 
-    def _tell(self, block: Superblock, known: Known, there: Sequence[Mount]) -> None:
-        before, mounter = self._told.get(block.id), block.mounter
+    def _report_mount(self, block: Superblock, known: KnownDevice, mounts: Sequence[Mount]) -> None:
+        before, mounter = self._reported.get(block.id), block.mounter
         if block.gone and before is not None:
             return
         if block.gone and not mounter.target:  # it was unmounted before the first look
             mounter = replace(mounter, target=block.former_target)
-        if not there and not block.gone and not mounter.target and block.looks < LOOKS:
-            block.looks += 1
-            self._blocks.look_at(block)
+        if not mounts and not block.gone and not mounter.target and block.failed_scans < MAX_SCANS:
+            block.failed_scans += 1
+            self._superblocks.mark_changed(block)
             self._wake.set()
             return
         old = (self._before or {}).get(str(block.dev))
-        if before is None and old is not None and _is(old, block):
+        if before is None and old is not None and _is_same_mount(old, block):
             mounter = replace(mounter, by=old.by, rule=old.rule)
         dated = before or (old if old is not None and old.id == block.id else None)  # the two clocks drift apart
         now = GuardedMount(
@@ -226,55 +231,60 @@ class Mounts:
             str(block.dev),
             known.device.name,
             _resources(known),
-            mounter.fstype or next((mount.fstype for mount in there), ""),
-            any(mount.options.split(b",")[0] == b"ro" for mount in there) if there else mounter.read_only,
-            tuple(dict.fromkeys(mount.shown_target for mount in there)) or tuple(filter(None, [mounter.target])),
-            dated.since if dated is not None else _time(block.since_ns),
+            mounter.fstype or next((mount.fstype for mount in mounts), ""),
+            any(mount.options.split(b",")[0] == b"ro" for mount in mounts) if mounts else mounter.read_only,
+            tuple(dict.fromkeys(mount.shown_target for mount in mounts)) or tuple(filter(None, [mounter.target])),
+            dated.since if dated is not None else _format_time(block.since_ns),
             mounter.by,
             mounter.rule or known.guarding.rule or known.guarding.default,
         )
         if now == before:
             return
-        self._told[block.id] = now
-        self._news.begins(MOUNTED, block.id, now.facts())
+        self._reported[block.id] = now
+        self._news.emit_begin(MOUNTED, block.id, now.as_json())
         if before is None and not mounter.pid and not (dated and block.since_ns):
             self._found(known.device, now)
         if before is None and self._before is not None:
             self._before.pop(str(block.dev), None)
-            if old is None or not _is(old, block):
+            if old is None or not _is_same_mount(old, block):
                 self.changed(MOUNTED, now)
 
-    def _over(self, block: Superblock, why: MountEnd) -> None:
-        told = self._told.pop(block.id, None)
-        if told is None:
+    def _report_end(self, block: Superblock, why: MountEnd) -> None:
+        reported = self._reported.pop(block.id, None)
+        if reported is None:
             return
-        self._news.ends(MOUNTED, block.id, GONE, why=why.value)
+        self._news.emit_end(MOUNTED, block.id, GONE, why=why.value)
         if why is MountEnd.UNMOUNTED:
-            block.over = True
-            self.changed(GONE, told)
+            block.end_reported = True
+            self.changed(GONE, reported)
 
 
-def _is(mount: GuardedMount, block: Superblock) -> bool:
-    """True if the daemon before this one has told this superblock. One without a time was mounted before the gate began
-    anew."""
+def _is_same_mount(mount: GuardedMount, block: Superblock) -> bool:
+    """Return True if the previous daemon has reported this superblock.
+
+    One without a time was mounted before the gate was loaded again.
+    """
     return mount.id == block.id or not block.since_ns
 
 
 def _mounter(event: KernelEvent, intent: Intent | None, rule: str) -> Mounter:
-    """As it was read while the caller waited at the gate. Of one that was not asked for, what is left of it."""
+    """Describe the caller of a mount, as it was read while it waited at the gate.
+
+    For a mount without a request, use what is still known of the caller.
+    """
     fstype = from_bytes(event.fstype)
     if intent is not None:
         caller = intent.caller
         by = MountedBy(caller.unit, caller.comm, caller.uid)
         return Mounter(by, caller.pid, intent.target, fstype, intent.read_only, rule)
-    caller = callers.describe(
+    caller = callers.read_caller(
         event.tid, event.tgid, event.uid, event.comm, mount_ns=event.mount_ns, syscall_nr=event.syscall_nr
     )
     return Mounter(MountedBy(caller.unit, caller.comm, caller.uid), caller.pid, "", fstype)
 
 
-def _where(root: Path, blocks: Collection[Superblock]) -> Mapping[DevNum, tuple[Mount, ...]]:
-    """Mount points as process 1 sees them, or else as who has mounted it does."""
+def _find_mount_points(root: Path, blocks: Collection[Superblock]) -> Mapping[DevNum, tuple[Mount, ...]]:
+    """Return the mount points as process 1 sees them, or else as the mounting process does."""
     found = dict(mount_points(root, {block.dev for block in blocks}))
     for block in blocks:
         if block.dev not in found and block.mounter.pid and not block.gone:
@@ -282,12 +292,12 @@ def _where(root: Path, blocks: Collection[Superblock]) -> Mapping[DevNum, tuple[
     return found
 
 
-def _resources(known: Known) -> tuple[str, ...]:
+def _resources(known: KnownDevice) -> tuple[str, ...]:
     return tuple(map(str, known.device.resources))
 
 
-def _time(since_ns: int) -> str:
-    """RFC 3339 of a moment on the boot clock."""
+def _format_time(since_ns: int) -> str:
+    """Format a moment on the boot clock as RFC 3339."""
     if not since_ns:
         return ""
     return stamp(datetime.now(UTC) - timedelta(microseconds=(boot_ns() - since_ns) // 1000))

@@ -12,40 +12,45 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from enforcer.daemon.control.server import Answer, Peer
+from enforcer.daemon.control.server import Answer, ControlPeer
 from enforcer.daemon.named_leases import owner_process
-from enforcer.daemon.named_leases.leases import GRACE_S, NamedLeases, Wish
+from enforcer.daemon.named_leases.leases import GRACE_S, NamedLeaseRequest, NamedLeases
 from enforcer.daemon.reporting import report
 from enforcer.model.lease import HeldLease, Holder
 from enforcer.model.lease_names import name_of
-from enforcer.node.named import Named
+from enforcer.node.named import NamedLeaseEntry
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError, LeaseLost, LeaseTaken, UsageError
 
 RELEASE_S = GRACE_S + 5.0  # of which the clients know
-MOST_COMMAND = 200  # characters that the other nodes are told
+MAX_COMMAND_CHARS = 200  # characters that the other nodes are told
 
 
 class LeaseVerbs:
-    """``me``: this node, as the store knows it."""
+    """Handlers of the verbs for named leases. ``me`` is this node, as the store knows it."""
 
     def __init__(self, me: Holder, store: LeaseStore, leases: NamedLeases) -> None:
         self._me, self._store, self._leases = me, store, leases
 
-    async def acquire(self, request: Mapping[str, object], peer: Peer) -> Answer:
-        """``wait``: seconds. With ``command``, the answer names a control group, which the command has to enter before
-        it does anything. ``stay``: the lease does not end with the process that asks. ``tell_taken``: a lost race is
-        no error, and the answer has ``taken`` and ``hint`` in place of a token."""
-        name, wait_s, command = _name(request), request.get("wait", 0), request.get("command", "")
+    async def acquire(self, request: Mapping[str, object], peer: ControlPeer) -> Answer:
+        """Acquire a named lease for the peer.
+
+        ``wait`` is in seconds. With ``command``, the answer names a control group, which the command has to enter
+        before it does anything. With ``stay``, the lease does not end with the process that asks. With ``tell_taken``,
+        a lost race is no error, and the answer has ``taken`` and ``hint`` in place of a token.
+        """
+        name, wait_s, command = _lease_name(request), request.get("wait", 0), request.get("command", "")
         if isinstance(wait_s, bool) or not isinstance(wait_s, int | float) or not 0 <= wait_s < math.inf:
             raise UsageError("wait takes seconds, 0 or more", hint="enforcer lease run --wait 60 NAME -- COMMAND")
         if not isinstance(command, str) or (command and request.get("stay") is True):
             raise UsageError("a command runs under a lease that ends with it", hint="leave out stay")
         try:
-            owner = owner_process.peer(peer.connection)
+            owner = owner_process.socket_peer(peer.connection)
         except OSError as error:
             raise EnforcerError(f"the caller cannot be seen from here: {error}", hint="ask from the host") from None
-        wish = Wish(name, owner, wait_s, command[:MOST_COMMAND], stays=request.get("stay") is True)
+        wish = NamedLeaseRequest(
+            name, owner, wait_s, command[:MAX_COMMAND_CHARS], outlives_owner=request.get("stay") is True
+        )
         asking = asyncio.ensure_future(self._leases.acquire(wish))
         either: set[asyncio.Future[Any]] = {asking, peer.gone}
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -61,34 +66,45 @@ class LeaseVerbs:
         return {"name": named.name, "token": named.token, "group": named.group, "ends_in_time": named.promised}
 
     async def release(self, request: Mapping[str, object]) -> Answer:
-        """``token``: only if the lease is still this one. ``lost``: it was over before."""
-        name, token = _name(request), request.get("token")
+        """Release a named lease.
+
+        With ``token``, do so only if the lease still has it. ``lost`` in the answer means that it had ended before.
+        """
+        name, token = _lease_name(request), request.get("token")
         if token is not None and type(token) is not int:
             raise UsageError("a token is a number", hint="enforcer lease list")
         return {"name": name, "lost": await self._leases.release(name, token, within_s=RELEASE_S)}
 
     async def list(self, _request: Mapping[str, object]) -> Answer:
-        """Those of all nodes. ``held``: the tokens of those that this node has, also if the store does not answer."""
+        """List the named leases of all nodes.
+
+        ``held`` has the tokens of this node's leases, also if the store does not answer.
+        """
         own = {known.name: known for known in self._leases.held() if known.token}
-        trouble, stored = "", tuple[HeldLease, ...]()
+        problem, stored = "", tuple[HeldLease, ...]()
         try:
             stored = await self._store.leases()
         except EnforcerError as error:
-            trouble = str(error)
+            problem = str(error)
         found = [(name_of(held.lease.resource), held) for held in stored]
         return {
             "node": self._me.node,
-            "leases": [self._told(name, held, own.get(name)) for name, held in found if name is not None],
+            "leases": [self._describe(name, held, own.get(name)) for name, held in found if name is not None],
             "held": {name: known.token for name, known in own.items()},
-            "trouble": trouble,
+            "trouble": problem,
         }
 
-    def _told(self, name: str, held: HeldLease, own: Named | None) -> Answer:
+    def _describe(self, name: str, held: HeldLease, own: NamedLeaseEntry | None) -> Answer:
         here = own is not None and own.token == held.lease.token
-        return {"name": name, "here": here, "pid": own.pid if own is not None and here else 0, **report.lease(held)}
+        return {
+            "name": name,
+            "here": here,
+            "pid": own.pid if own is not None and here else 0,
+            **report.describe_lease(held),
+        }
 
 
-def _name(request: Mapping[str, object]) -> str:
+def _lease_name(request: Mapping[str, object]) -> str:
     name = request.get("name")
     if not isinstance(name, str):
         raise UsageError("the name of the lease is missing", hint="enforcer lease list")

@@ -13,7 +13,10 @@ from enforcer.util.errors import EnforcerError
 
 
 def is_claimed(disks: DiskAccess, pins: Path, dev: DevNum) -> bool:
-    """A doubt is a claim. A gate that is in force would take an exclusive open for a use, so its counts are asked."""
+    """Return True if a device is claimed, or if that is uncertain.
+
+    A gate that is in force would take an exclusive open for a use, so its counts are read instead.
+    """
     if not (pins / "maps").exists():
         return probe_exclusive(disks, dev) is not False
     try:

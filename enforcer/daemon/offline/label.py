@@ -10,7 +10,9 @@ from enforcer.settings import Settings, StoreKind
 
 
 def unlabel(chosen: Settings) -> str:
-    """Return "", or a sentence with the command that an administrator must run instead. Raises nothing.
+    """Remove the label, and return "" or a message with the command to run instead.
+
+    Raises nothing.
 
     ``chosen`` may be the defaults that ``settings.for_repair`` gives for a file with a mistake.
     """
@@ -21,6 +23,6 @@ def unlabel(chosen: Settings) -> str:
 
     node = chosen.node.name or os.uname().nodename
     if chosen.store.kind is StoreKind.KUBERNETES:
-        return node_label.take_off_now(chosen.store, node)
+        return node_label.remove_label_blocking(chosen.store, node)
     has_joined = os.path.lexists(Path(chosen.paths.state_dir, mark.FILE))
-    return node_label.by_hand(node, "the settings cannot be read") if has_joined else ""
+    return node_label.manual_removal_advice(node, "the settings cannot be read") if has_joined else ""

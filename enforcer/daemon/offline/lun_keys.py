@@ -13,34 +13,37 @@ from typing import TypeVar
 from enforcer.daemon.offline.claims import is_claimed
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.outlasting import all_keys
-from enforcer.model.reservations.reservation import Kind, Report
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.reservations import commands
-from enforcer.storage.reservations.commands import Port
-from enforcer.storage.reservations.keys import is_key, key_of_node, new_key, same_node
-from enforcer.storage.usage.process_scans import SharedLook
+from enforcer.storage.reservations.commands import ReservationPort
+from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node, new_key
+from enforcer.storage.usage.process_scans import SharedProcessScan
 from enforcer.storage.usage.scan import Usage
 
 T = TypeVar("T")
-_LOOK_S = 8.0  # for a path's answer; then the next path is asked
-_CLAIMS_S = 30.0  # for the exclusive opens of all its devices
-_MOVE_S = 40.0  # the driver gives up before, so no command is left on its way
+_READ_TIMEOUT_S = 8.0  # for a path's answer; then the next path is asked
+_CLAIMS_TIMEOUT_S = 30.0  # for the exclusive opens of all its devices
+_CHANGE_TIMEOUT_S = 40.0  # the driver gives up before, so no command is left on its way
 
 
-def is_foreign(report: Report) -> bool:
-    """Tell whether another program has a key or the reservation."""
-    return not all(map(is_key, all_keys(report))) or report.type not in (0, *Kind)
+def is_foreign(report: ReservationReport) -> bool:
+    """Return True if another program has a key or the reservation."""
+    return not all(map(is_our_key, all_keys(report))) or report.type not in (0, *ReservationType)
 
 
 def owner(key: int, nodes: Iterable[str]) -> str:
-    """Say whose a key is. It has only a digest of its node's name."""
-    named = (node for node in sorted(nodes) if same_node(key, key_of_node(node)))
-    return next(named, "another node") if is_key(key) else "another program"
+    """Name the owner of a key, which has only a digest of its node's name."""
+    named = (node for node in sorted(nodes) if is_same_node(key, key_of_node(node)))
+    return next(named, "another node") if is_our_key(key) else "another program"
 
 
 class LunKeys:
-    """``devices``: all of this machine. ``pins``: where a gate would be. No method waits for ever."""
+    """The reservation keys of one LUN.
+
+    ``devices`` are all of this machine, and ``pins`` is where a gate would be. No method waits for ever.
+    """
 
     def __init__(self, lun: str, devices: Iterable[Device], disks: DiskAccess, pins: Path) -> None:
         self.lun = lun
@@ -50,36 +53,40 @@ class LunKeys:
         whole = (each for each in self._devices if not any(r.path for r in each.resources))
         self._paths = [each.dev for each in whole if not each.below and not each.name.startswith("dm-")]
 
-    def report(self) -> Report:
-        """Ask one path after the other. Raises OSError; ENOTSUP if the LUN knows no reservations."""
+    def report(self) -> ReservationReport:
+        """Read the keys and the reservation, trying one path after the other.
+
+        Raises OSError; ENOTSUP if the LUN knows no reservations.
+        """
         failed = OSError(errno.ENOLINK, "it has no live path")
         for path in list(self._paths):
             try:
-                return self._by(path, lambda port: port.report(), _LOOK_S)
+                return self._send(path, lambda port: port.report(), _READ_TIMEOUT_S)
             except OSError as error:
                 failed = error
                 self._paths.append(self._paths.pop(0))  # the path that answers gets the next command
         raise failed
 
-    def use(self, look: SharedLook | None = None) -> str:
-        """Name what may write to the LUN on this machine; "" if nothing does. A doubt is a use.
+    def use(self, scan: SharedProcessScan | None = None) -> str:
+        """Name what may write to the LUN on this machine; "" if nothing does.
 
-        ``look``: at all processes, if it serves other LUNs too. The claims are always looked at now.
+        What is uncertain counts as a use. ``scan`` is a scan of all processes, if it serves other LUNs too. The claims
+        are always checked now.
         """
         try:
-            uses = (look or SharedLook(self._disks.uses)).recent()
-            return InTime(_CLAIMS_S).ask(self.lun, partial(self._use, uses))
+            uses = (scan or SharedProcessScan(self._disks.scan_uses)).recent()
+            return TimedCalls(_CLAIMS_TIMEOUT_S).call(self.lun, partial(self._use, uses))
         except TimeoutError:
             return "the scan for its uses has not finished"
 
-    def remove(self, keys: Collection[int], node: str, judged: Report) -> Report:
+    def remove(self, keys: Collection[int], node: str, judged: ReservationReport) -> ReservationReport:
         """Remove these keys if the storage still has what was ``judged``. Return what it has then. Raises OSError."""
         if is_foreign(judged):
             raise OSError(errno.EEXIST, "a key of another program is there")
         if self.report() != judged:
             raise OSError(errno.EAGAIN, "its keys have changed, so none was removed")
-        kind = Kind(judged.type or Kind.WE)
-        self._by(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _MOVE_S)
+        kind = ReservationType(judged.type or ReservationType.WE)
+        self._send(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _CHANGE_TIMEOUT_S)
         return self.report()
 
     def _use(self, uses: Mapping[DevNum, Usage]) -> str:
@@ -90,21 +97,21 @@ class LunKeys:
             holders = usage.holders if usage is not None else ()
             if usage is not None:
                 active = tuple(name for name in holders if name not in passive)
-                if said := replace(usage, holders=active).sentence():
-                    return f"{device.name} is {said}"
+                if description := replace(usage, holders=active).describe():
+                    return f"{device.name} is {description}"
             if not holders and is_claimed(self._disks, self._pins, device.dev):
                 return f"{device.name} is claimed"
         return ""
 
-    def _by(self, path: DevNum, command: Callable[[Port], T], within_s: float) -> T:
+    def _send(self, path: DevNum, command: Callable[[ReservationPort], T], within_s: float) -> T:
         def send() -> T:
-            with commands.opened(self._disks, path) as port:
+            with commands.open_port(self._disks, path) as port:
                 return command(port)
 
-        return InTime(within_s).ask(path, send)
+        return TimedCalls(within_s).call(path, send)
 
 
-def _unregister(keys: Collection[int], kind: Kind, spare: int, port: Port) -> None:
+def _unregister(keys: Collection[int], kind: ReservationType, spare: int, port: ReservationPort) -> None:
     try:
         commands.unregister(port, keys, kind, spare, persist=port.abilities().can_persist)
     except OSError as error:

@@ -16,29 +16,32 @@ from enforcer.node.named import read_named
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity.all_devices import all_devices
-from enforcer.storage.usage.process_scans import SharedLook
+from enforcer.storage.usage.process_scans import SharedProcessScan
 
 
-class Promised(NamedTuple):
+class PromisedLeases(NamedTuple):
     disks: Sequence[str]
     uses: Sequence[str]  # clauses; a doubt is a use
 
 
-def look(chosen: Settings, disks: DiskAccess) -> Promised:
-    """Raises OSError, ValueError."""
+def scan(chosen: Settings, disks: DiskAccess) -> PromisedLeases:
+    """Find the promised disks and their uses.
+
+    Raises OSError, ValueError.
+    """
     run_dir = Path(chosen.paths.run_dir)
     names = {*read_resets(run_dir), *(name for promise in read_promises(run_dir) for name in promise.resources)}
     promised = sorted(x for x in map(ResourceId.parse, names) if not is_pool(x.lun) and x.lun != WISHES)
     within: dict[ResourceId, list[Device]] = {}
     for device in all_devices(disks.root, chosen) if promised else ():
-        for whole in {whole for resource in device.resources for whole in resource.wholes()}:
+        for whole in {whole for resource in device.resources for whole in resource.with_ancestors()}:
             within.setdefault(whole, []).append(device)
     commands = (x for x in read_named(run_dir) if x.promised and Path(x.group).exists())
     uses = [f"a command runs under the lease {each.name}" for each in commands]
-    processes = SharedLook(disks.uses)
+    processes = SharedProcessScan(disks.scan_uses)
     for resource in promised:
         if devices := within.get(resource) or within.get(ResourceId(resource.lun)):
             uses.append(LunKeys(resource.lun, devices, disks, Path(chosen.paths.bpffs)).use(processes))
         else:
             uses.append(f"{resource} is not found, and may be in use")
-    return Promised([*map(str, promised)], [*dict.fromkeys(filter(None, uses))])
+    return PromisedLeases([*map(str, promised)], [*dict.fromkeys(filter(None, uses))])

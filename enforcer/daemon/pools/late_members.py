@@ -13,7 +13,7 @@ from itertools import compress
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.pools.readings import PoolReadings
+from enforcer.daemon.pools.readings import PoolReader
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import ResourceId
@@ -25,9 +25,9 @@ _PAUSE_NS = 5_000_000_000  # also before the first read, which would disturb the
 
 
 class LateMembers:
-    """Writes ``PoolMembers.former``. All methods run on the daemon's loop."""
+    """Maintains ``PoolMembers.former_members``. All methods run on the daemon's loop."""
 
-    def __init__(self, devices: Devices, leases: Leases, readings: PoolReadings) -> None:
+    def __init__(self, devices: Devices, leases: Leases, readings: PoolReader) -> None:
         self._devices = devices
         self._members = devices.table.pools
         self._leases = leases
@@ -36,29 +36,32 @@ class LateMembers:
         self._warned: set[Pool] = set()
 
     async def run(self) -> None:
-        """Look until it is cancelled. The watch does not do it, because a dead disk must not delay that."""
+        """Check in each round, until it is cancelled.
+
+        The watch does not do this, because a dead disk must not delay the watch.
+        """
         while True:
             await tick(ROUND_S)
-            await self.look(boot_ns())
+            await self.check_stopped_pools(boot_ns())
 
-    async def look(self, now_ns: int) -> None:
+    async def check_stopped_pools(self, now_ns: int) -> None:
         """Read the labels that are due. Raises nothing."""
         stopped = [
             pool
-            for lease in self._leases.of_pools()
+            for lease in self._leases.pool_leases()
             for pool in pools_in(lease.facts)
-            if pool.resource == lease.resource and not self._members.keeps(lease)
+            if pool.resource == lease.resource and not self._members.must_keep(lease)
         ]
         self._due_ns = {pool: self._due_ns.get(pool, now_ns + _PAUSE_NS) for pool in stopped}
         self._warned.intersection_update(stopped)
-        for resource in self._members.former.keys() - {pool.resource for pool in stopped}:
-            del self._members.former[resource]
+        for resource in self._members.former_members.keys() - {pool.resource for pool in stopped}:
+            del self._members.former_members[resource]
         if stopped:
-            await all_answers(self._look_at(pool, now_ns) for pool in stopped)
+            await all_answers(self._check_pool(pool, now_ns) for pool in stopped)
 
-    async def _look_at(self, pool: Pool, now_ns: int) -> None:
+    async def _check_pool(self, pool: Pool, now_ns: int) -> None:
         leased = self._leases.members_of(pool)
-        former = self._members.former.setdefault(pool.resource, set())
+        former = self._members.former_members.setdefault(pool.resource, set())
         former.update(filter(self._is_exempt, leased))
         if pool.kind is not PoolKind.LVM and self._due_ns.get(pool, now_ns) < now_ns:  # a leg of LVM has no label
             self._due_ns[pool] = now_ns + _PAUSE_NS
@@ -69,11 +72,14 @@ class LateMembers:
                 log.warning("the %s has stopped, but keeps its lease while %s is leased here", pool, min(late))
 
     def _has_stopped(self, pool: Pool) -> bool:
-        """Look anew, because the labels may have been slow. The watch is a round behind, and lists no single disk."""
-        held = self._leases.of(pool.resource)
+        """Check again that the pool has stopped, because the labels may have been slow.
+
+        The watch is a round behind, and lists no single disk.
+        """
+        held = self._leases.get(pool.resource)
         return held is not None and not (
-            held.permits or self._members.keeps(held.lease) or self._readings.is_mounted(pool)
+            held.permits or self._members.must_keep(held.lease) or self._readings.is_mounted(pool)
         )
 
     def _is_exempt(self, resource: ResourceId) -> bool:
-        return not self._readings.is_on_for_set(self._devices.entries.counted_for(resource))
+        return not self._readings.any_has_pool_leases(self._devices.entries.devices_keeping(resource))

@@ -10,26 +10,26 @@ from dataclasses import replace
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.pool_members import PoolMember
-from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.watch import PoolWatch
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.disks.side_by_side import all_answers
-from enforcer.model.lease import Denied, HeldLease, Lease, Liveness, Standing
+from enforcer.model.lease import Denied, HeldLease, Lease, LeaseStatus, Liveness
 from enforcer.model.reservations.roster import boot_of
 from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
-_TAKE_S = 3.0
-_LET_GO_S = 15.0  # a hung daemon never takes its note back
+_ACQUIRE_S = 3.0
+_RELEASE_WAIT_S = 15.0  # a hung daemon never takes its note back
 
 
 class OlderPools:
-    """``notice(kind, sentence, facts)`` writes to the audit log.
+    """Acquires the leases of pools that already run here.
 
-    ``is_let_go(denied)`` says whether the holders are letting go of all that is in the way. ``in_store()`` lists the
-    leases of all nodes.
+    ``notice(kind, message, facts)`` writes to the audit log. ``is_being_released(denied)`` returns True if the holders
+    are releasing all blocking leases. ``stored_leases()`` lists the leases of all nodes.
     """
 
     def __init__(
@@ -38,54 +38,62 @@ class OlderPools:
         leases: Leases,
         watch: PoolWatch,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        is_let_go: Callable[[Denied], Awaitable[bool]],
-        in_store: Callable[[], Awaitable[Collection[HeldLease]]],
+        is_being_released: Callable[[Denied], Awaitable[bool]],
+        stored_leases: Callable[[], Awaitable[Collection[HeldLease]]],
     ) -> None:
-        self._in_store = in_store
-        self._is_let_go = is_let_go
+        self._stored_leases = stored_leases
+        self._is_being_released = is_being_released
         self._devices = devices
         self._leases = leases
         self._watch = watch
         self._notice = notice
         self._warned: dict[DevNum, str] = {}
-        self._excused: dict[DevNum, tuple[set[int], float]] = {}  # the tokens in the way, and until when
+        self._awaited_releases: dict[DevNum, tuple[set[int], float]] = {}  # the tokens in the way, and until when
 
     async def find_members(self) -> None:
-        """Call it before an older use gets its lease, because all members of its pool are armed with it."""
+        """Find the disks of the imported ZFS pools.
+
+        Call it before an older use gets its lease, because all members of its pool are armed with it.
+        """
         await self._watch.find_zfs_disks()
 
-    async def cover(self, conflicts: Conflicts) -> None:
+    async def acquire_missing_leases(self, conflicts: ConflictTracker) -> None:
         """Lease each member together with its pools. A pool that another node uses is a conflict."""
         members = self._devices.table.pools
-        if members.unseen:
-            await self._watch.look()
+        if members.unscanned_kinds:
+            await self._watch.scan()
         clock = asyncio.get_running_loop().time
-        for member in filter(self._is_untied, [*members.all(), *self._watch.sets.members()]):
+        for member in filter(self._lacks_pool_lease, [*members.all(), *self._watch.kernel_pools.members()]):
             began = clock()
-            denied = await self._tie(member)
-            if denied is not None and denied.standing is Standing.ELSEWHERE:
-                if await self._is_excused(member.device.dev, denied) or await self._is_left_over(member, denied):
+            denied = await self._lease_with_pools(member)
+            if denied is not None and denied.standing is LeaseStatus.ELSEWHERE:
+                if await self._should_await_release(member.device.dev, denied) or await self._is_left_over(
+                    member, denied
+                ):
                     continue  # the pool has stopped there, and a later round gets its lease
                 resources = tuple(pool.resource for pool in member.pools)
-                conflicts.found(
+                conflicts.record_conflict(
                     replace(member.device, resources=resources, in_use=f"in the {min(member.pools)}"), denied
                 )
-            elif denied is not None and clock() - began >= _TAKE_S / 2:
+            elif denied is not None and clock() - began >= _ACQUIRE_S / 2:
                 return  # a silent store would keep the round waiting for each member
 
-    async def _is_excused(self, dev: DevNum, denied: Denied) -> bool:
-        """Say whether the holders are letting go. That counts only for a while, and never ends a conflict."""
+    async def _should_await_release(self, dev: DevNum, denied: Denied) -> bool:
+        """Return True if the holders are releasing their leases.
+
+        That counts only for a while, and never ends a conflict.
+        """
         now_s = asyncio.get_running_loop().time()
         tokens = {held.lease.token for held in denied.blocking}
-        before, until_s = self._excused.get(dev, (None, 0.0))
+        before, until_s = self._awaited_releases.get(dev, (None, 0.0))
         if before != tokens:
-            until_s = now_s + _LET_GO_S
-        excused = now_s < until_s and await self._is_let_go(denied)
-        self._excused[dev] = tokens, until_s if excused else 0.0
+            until_s = now_s + _RELEASE_WAIT_S
+        excused = now_s < until_s and await self._is_being_released(denied)
+        self._awaited_releases[dev] = tokens, until_s if excused else 0.0
         return excused
 
     async def _is_left_over(self, member: PoolMember, denied: Denied) -> bool:
-        """Say whether only leases of pools are in the way, under which no disk is leased any more.
+        """Return True if the only blockers are leases of pools under which no disk is leased any more.
 
         A holder has died between its releases then, or was evicted. One that lives may still run an unguarded half,
         unless all of the pool is here. A round that cannot tell finds no conflict, as when the store is silent.
@@ -94,10 +102,10 @@ class OlderPools:
         if not denied.blocking or any(h.lease.resource not in pools for h in denied.blocking):
             return False
         try:
-            leases = [held.lease for held in await self._in_store()]
+            leases = [held.lease for held in await self._stored_leases()]
             for held in denied.blocking:
                 pool = pools[held.lease.resource]
-                if held.liveness is Liveness.LIVE and not self._watch.sets.is_whole(pool):
+                if held.liveness is Liveness.LIVE and not self._watch.kernel_pools.is_complete(pool):
                     return False
                 if await self._has_member(held.lease, pool, leases):
                     return False
@@ -112,28 +120,28 @@ class OlderPools:
         ]
         if pool.kind is PoolKind.LVM:
             return bool(disks)  # a leg has no label
-        return not all(await all_answers(self._watch.readings.has_left(disk, pool) for disk in disks))
+        return not all(await all_answers(self._watch.reader.has_left(disk, pool) for disk in disks))
 
-    def _is_untied(self, member: PoolMember) -> bool:
-        if member.labelled is None or not self._leases.covered(member.device):
+    def _lacks_pool_lease(self, member: PoolMember) -> bool:
+        if member.label_pools is None or not self._leases.is_covered(member.device):
             return False
-        wholes = (self._leases.of(pool.resource) for pool in member.pools)
-        if self._leases.names_most_pools(member.device) and all(whole and whole.life.live for whole in wholes):
+        wholes = (self._leases.get(pool.resource) for pool in member.pools)
+        if self._leases.has_max_pools(member.device) and all(whole and whole.state.live for whole in wholes):
             return False  # each grant would only push another pool out of the facts
         return not self._leases.has_pools(member.device, member.pools) and not any(
             map(self._watch.is_outdated, member.pools)
         )
 
-    async def _tie(self, member: PoolMember) -> Denied | None:
+    async def _lease_with_pools(self, member: PoolMember) -> Denied | None:
         device = member.device
-        said = f"the {min(member.pools)}, in use here on {device.name},"
-        outcome = await self._leases.tie(device, member.pools, budget_s=_TAKE_S)
+        subject = f"the {min(member.pools)}, in use here on {device.name},"
+        outcome = await self._leases.acquire_pools(device, member.pools, budget_s=_ACQUIRE_S)
         if isinstance(outcome, Denied):
             if self._warned.get(device.dev) != outcome.reason:
-                log.warning("%s has no lease: %s", said, outcome.reason)
+                log.warning("%s has no lease: %s", subject, outcome.reason)
             self._warned[device.dev] = outcome.reason
             return outcome
         self._warned.pop(device.dev, None)
         facts = {"resources": [str(lease.resource) for lease in outcome.leases], "token": outcome.token}
-        self._notice("adopt", f"{said} is leased now, with the guarantee {outcome.leases[0].guarantee}", facts)
+        self._notice("adopt", f"{subject} is leased now, with the guarantee {outcome.leases[0].guarantee}", facts)
         return None

@@ -18,13 +18,13 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.audit.failures import Failures
+from enforcer.audit.failures import FailureLog
 from enforcer.linux.processes import process, run_async
 from enforcer.linux.processes.trusted_programs import PREPARING
 from enforcer.util.escape import for_terminal, from_bytes
 from enforcer.util.redact import only_program
 
-Command = tuple[str, ...]
+Argv = tuple[str, ...]
 SCOPE = "enforcer-prepare-"  # how the names of the scopes begin
 _ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -39,85 +39,96 @@ _HELP_S, _HELP_BYTES = 10.0, 1 << 16
 _KEPT_BYTES = 2048
 _UMASK = 0o022
 _END_S = 2.0  # who was killed has ended by then, or waits for a disk
-_SHOWN = 300
+_MAX_SHOWN = 300
 _OUR_SCOPE = re.compile(rf"/.*/{SCOPE}[0-9-]+\.scope")
 
 
 class StepFailed(Exception):
-    """One clause for people, escaped. It holds neither output nor the arguments of a site's program."""
+    """Failure of a step, as one escaped clause for people.
 
-    said = ""  # the command's last words, for root alone
-
-
-class Ended(NamedTuple):
-    """What came of a command."""
-
-    code: int  # negative: a signal
-    heard: bytes  # the end of what it said
-
-    @property
-    def said(self) -> str:
-        """Its last words, on one line, escaped."""
-        lines = [line.strip() for line in self.heard.splitlines() if line.strip()]
-        return from_bytes(b"; ".join(lines[-3:]))[:_SHOWN]
-
-
-def shown(command: Command) -> str:
-    """A command as one would type it, for people."""
-    return for_terminal(shlex.join(command), _SHOWN)
-
-
-def named(command: Command, *, ours: bool = False) -> str:
-    """Name a command for any reader. ``ours``: we have built it from names, so its arguments hold no password."""
-    return shown(command) if ours else for_terminal("".join(map(only_program, command[:1])), _SHOWN)
-
-
-class Commands:
-    """``scopes``: whether systemd runs here. ``steps``: False for commands that are none, and leave nothing behind.
-
-    ``failures`` gets the arguments and the output of a command that fails.
+    It holds neither output nor the arguments of a site's program.
     """
 
-    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: Failures | None) -> None:
+    output_tail = ""  # the command's last words, for root alone
+
+
+class CommandResult(NamedTuple):
+    """The exit code and the output of a command."""
+
+    code: int  # negative: a signal
+    output: bytes  # the end of what it said
+
+    @property
+    def output_tail(self) -> str:
+        """The end of its output, on one line, escaped."""
+        lines = [line.strip() for line in self.output.splitlines() if line.strip()]
+        return from_bytes(b"; ".join(lines[-3:]))[:_MAX_SHOWN]
+
+
+def format_command(command: Argv) -> str:
+    """Format a command as one would type it, for people."""
+    return for_terminal(shlex.join(command), _MAX_SHOWN)
+
+
+def safe_command_name(command: Argv, *, ours: bool = False) -> str:
+    """Format a command so that any reader may see it.
+
+    ``ours`` means that we have built it from names, so its arguments hold no password.
+    """
+    return format_command(command) if ours else for_terminal("".join(map(only_program, command[:1])), _MAX_SHOWN)
+
+
+class CommandRunner:
+    """Runs commands, each in a scope of its own where systemd runs.
+
+    ``scopes`` says whether systemd runs here. ``steps`` is False for commands that are no steps, and leave nothing
+    behind. ``failures`` gets the arguments and the output of a command that fails.
+    """
+
+    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: FailureLog | None) -> None:
         self._failures = failures
         self._scopes = steps and (Path("/run/systemd/system").is_dir() if scopes is None else scopes)
         self._steps = steps
         self._environment = {name: value for name, value in _ENVIRONMENT.items() if steps or name != PREPARING}
 
-    async def call(
-        self, command: Command, within_s: float, *, reads: bytes = b"", fine: Collection[int] = (), ours: bool = False
+    async def run_checked(
+        self, command: Argv, within_s: float, *, stdin: bytes = b"", ok_codes: Collection[int] = (), ours: bool = False
     ) -> None:
-        """Run a command. Raises StepFailed unless it ends in time, with 0 or a code of ``fine``.
+        """Run a command. Raises StepFailed unless it ends in time, with 0 or one of ``ok_codes``.
 
-        ``reads`` is its standard input. For ``ours``, see :func:`named`.
+        ``stdin`` is its standard input. For ``ours``, see :func:`safe_command_name`.
         """
-        ended = await self.run(command, within_s, reads=reads, ours=ours)
-        if ended.code and ended.code not in fine:
+        ended = await self.run(command, within_s, stdin=stdin, ours=ours)
+        if ended.code and ended.code not in ok_codes:
             raise self.failure(command, ended, ours=ours)
 
-    def failure(self, command: Command, ended: Ended, *, ours: bool = False) -> StepFailed:
+    def failure(self, command: Argv, ended: CommandResult, *, ours: bool = False) -> StepFailed:
         """Return the error for a command that has ended badly."""
-        error = self._error(command, f"exit code {ended.code}", ended.heard[-_KEPT_BYTES:], ours=ours)
-        error.said = ended.said
+        error = self._error(command, f"exit code {ended.code}", ended.output[-_KEPT_BYTES:], ours=ours)
+        error.output_tail = ended.output_tail
         return error
 
-    def _error(self, command: Command, what: str, heard: bytes = b"", *, ours: bool) -> StepFailed:
-        lines = (line.strip() for line in os.fsdecode(heard).splitlines())
-        whole = "; ".join(filter(None, (f"{shlex.join(command)}: {what}", *lines)))
-        pointer = self._failures.keep(whole) if self._failures else ""
-        return StepFailed(f"{named(command, ours=ours)}: {what}{pointer}")
+    def _error(self, command: Argv, problem: str, output: bytes = b"", *, ours: bool) -> StepFailed:
+        lines = (line.strip() for line in os.fsdecode(output).splitlines())
+        whole = "; ".join(filter(None, (f"{shlex.join(command)}: {problem}", *lines)))
+        pointer = self._failures.append(whole) if self._failures else ""
+        return StepFailed(f"{safe_command_name(command, ours=ours)}: {problem}{pointer}")
 
     async def run(
-        self, command: Command, within_s: float, *, keep: int = _KEPT_BYTES, reads: bytes = b"", ours: bool = False
-    ) -> Ended:
-        """Raises StepFailed if it cannot be started or does not end in time. Then nothing of it is left running."""
+        self, command: Argv, within_s: float, *, keep: int = _KEPT_BYTES, stdin: bytes = b"", ours: bool = False
+    ) -> CommandResult:
+        """Run a command, and return its result.
+
+        It raises StepFailed if the command cannot be started or does not end in time. Then nothing of it is left
+        running.
+        """
         try:
-            code, heard = await run_async.run(
-                await self._in_a_scope(command),
+            code, output = await run_async.run(
+                await self._wrap_in_scope(command),
                 within_s,
                 keep=keep,
                 with_errors=True,
-                reads=reads,
+                reads=stdin,
                 env=self._environment,
                 umask=_UMASK,
                 own_session=True,
@@ -128,13 +139,13 @@ class Commands:
         except TimeoutError:
             raise self._error(command, f"it did not end within {within_s:.3g} s", ours=ours) from None
         except OSError as error:
-            raise StepFailed(f"{named(command)} cannot be started: {error.strerror}") from None
-        return Ended(code, heard)
+            raise StepFailed(f"{safe_command_name(command)} cannot be started: {error.strerror}") from None
+        return CommandResult(code, output)
 
-    async def talk(self, command: Command, **variables: str) -> asyncio.subprocess.Process:
+    async def start_interactive(self, command: Argv, **variables: str) -> asyncio.subprocess.Process:
         """Start a program that reads lines and answers. Raises OSError."""
         child = await run_async.start(
-            *await self._in_a_scope(command),
+            *await self._wrap_in_scope(command),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env={**self._environment, **variables},
@@ -145,7 +156,7 @@ class Commands:
         _expose_to_oom_killer(child)
         return child
 
-    async def _in_a_scope(self, command: Command) -> Command:
+    async def _wrap_in_scope(self, command: Argv) -> Argv:
         """Wrap a command so that it gets its arguments as they are. Raises OSError.
 
         systemd-run has ``--expand-environment`` since 254, and its default for a scope differs between versions. Older

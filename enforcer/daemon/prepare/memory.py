@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The file in which a daemon leaves to the next one of this boot what was prepared, and for whom."""
+"""The file that tells the next daemon of this boot what was prepared, and for whom."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _VERSION = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
-    """What one run has left."""
+class SavedRun:
+    """The saved state of one run."""
 
     rule: str
     what: str
@@ -31,18 +31,18 @@ class Kept:
     undos: tuple[Undo, ...]
 
 
-def write(file: Path, all_kept: Sequence[Kept]) -> None:
+def write(file: Path, saved_runs: Sequence[SavedRun]) -> None:
     """Write the file whole, or not at all. It is private, because an argument may be a password. Raises OSError."""
-    entries = [{**asdict(kept), "devices": [str(dev) for dev in kept.devices]} for kept in all_kept]
+    entries = [{**asdict(saved), "devices": [str(dev) for dev in saved.devices]} for saved in saved_runs]
     if entries or file.exists():
         atomic_file.write(file, json.dumps({"version": _VERSION, "prepared": entries}), mode=0o600)
 
 
-def read(file: Path) -> list[Kept]:
-    """Nothing if it is not there, or damaged."""
+def read(file: Path) -> list[SavedRun]:
+    """Read the saved runs. The list is empty if the file is missing or damaged."""
     try:
         found = json.loads(file.read_text())
-        return [_kept(entry) for entry in found["prepared"]] if found["version"] == _VERSION else []
+        return [_parse_run(entry) for entry in found["prepared"]] if found["version"] == _VERSION else []
     except FileNotFoundError:
         return []
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -50,12 +50,12 @@ def read(file: Path) -> list[Kept]:
         return []
 
 
-def _kept(entry: dict[str, Any]) -> Kept:
-    """Raises what a wrong entry causes."""
+def _parse_run(entry: dict[str, Any]) -> SavedRun:
+    """Parse one entry. A wrong entry raises whatever error it causes."""
     needs = tuple(map(str, entry["needs"]))
     undos = tuple(
         Undo(needs[needs.index(undo["brings"])], tuple(map(str, undo["command"])), float(undo["within_s"]), True)
         for undo in entry["undos"]
     )
     devices = tuple(map(DevNum.parse, entry["devices"]))
-    return Kept(str(entry["rule"]), str(entry["what"]), bool(entry["undo_after_use"]), devices, needs, undos)
+    return SavedRun(str(entry["rule"]), str(entry["what"]), bool(entry["undo_after_use"]), devices, needs, undos)

@@ -7,13 +7,13 @@ import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from enforcer.cluster.view import ClusterView, Use
+from enforcer.cluster.view import ClusterView, UseQuery
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.devices.known import Known
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.daemon.prepare.preparation import Preparation
-from enforcer.daemon.prepare.prepare_verbs import text_of
+from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.prepare.preparation import MountPreparation
+from enforcer.daemon.prepare.prepare_verbs import request_text
 from enforcer.daemon.requests import callers
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import Intent
@@ -21,51 +21,52 @@ from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import MultiAttached, RuleMode, RuleVerdict
 
 
-class Outlook:
-    """``known`` returns the devices of this node."""
+class OutlookVerb:
+    """Handler of the verb ``prepare-outlook``. ``known`` returns the devices of this node."""
 
     def __init__(
         self,
         policy: CurrentPolicy,
-        preparation: Preparation,
-        store: StoreState,
+        preparation: MountPreparation,
+        store: StoreHealth,
         view: ClusterView,
-        known: Callable[[], Mapping[DevNum, Known]],
+        known: Callable[[], Mapping[DevNum, KnownDevice]],
     ) -> None:
         self._policy, self._preparation, self._store, self._known = policy, preparation, store, known
         self._view = view
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
-        """``waits_for``: the store, while it is needed and away. ``write_denied``: why a rule keeps the client out.
+        """Report what a mount would have to wait for.
 
-        With ``manager``, the client also waits while the cluster manager lets this node use no disk at all.
+        ``waits_for`` names the store, while it is needed and unreachable. ``write_denied`` says why a rule keeps the
+        client out. With ``manager``, the client also waits while the cluster manager lets this node use no disk at all.
         """
-        known, pid = self._find(text_of(request, "device")), request.get("pid")
+        known, pid = self._find(request_text(request, "device")), request.get("pid")
         is_needed, objection = self._needs_store(request, known), ""
         if is_needed and request.get("manager") is True:
-            opinion = await self._view.opinion(Use(None, ()))
+            opinion = await self._view.opinion(UseQuery(None, ()))
             objection = f"the cluster manager: {opinion.reason}" if opinion.objects else ""
-        trouble = self._store.trouble or ("" if self._store.adopted else "it has not answered yet")
+        problem = self._store.error or ("" if self._store.adopted else "it has not answered yet")
         return {
-            "waits_for": f"the lease store: {trouble}" if trouble and is_needed else objection,
+            "waits_for": f"the lease store: {problem}" if problem and is_needed else objection,
             "before_manager": bool(objection),
             "write_denied": self._write_denied(known, pid) if known and isinstance(pid, int) else "",
         }
 
-    def _find(self, path: str) -> Known | None:
+    def _find(self, path: str) -> KnownDevice | None:
         try:
             number = Path(path).stat().st_rdev
         except (OSError, ValueError):
             return None
         return self._known().get(DevNum(os.major(number), os.minor(number)))
 
-    def _needs_store(self, request: Mapping[str, object], known: Known | None) -> bool:
+    def _needs_store(self, request: Mapping[str, object], known: KnownDevice | None) -> bool:
         """True if the mount would be refused without a lease. Of an absent device, only the rules can tell."""
         if known is not None:
             return _is_enforced(known)
-        if not text_of(request, "device"):
+        if not request_text(request, "device"):
             return False
-        rule = self._preparation.rule_for(*(text_of(request, key) for key in ("source", "target", "fstype")))
+        rule = self._preparation.rule_for(*(request_text(request, key) for key in ("source", "target", "fstype")))
         rules = (rule,) if rule else self._policy.now.rules
         is_leased = not rule and self._policy.now.defaults.multi_attached is MultiAttached.LEASE
         is_leased |= not rule and any(x.facts.pending and _is_enforced(x) for x in self._known().values())
@@ -73,12 +74,12 @@ class Outlook:
             each.mode is RuleMode.ENFORCE and each.verdict is not RuleVerdict.REFUSE for each in rules
         )
 
-    def _write_denied(self, known: Known, pid: int) -> str:
-        caller = callers.describe(pid, pid, 0, b"python3", mount_ns=0, syscall_nr=0)
+    def _write_denied(self, known: KnownDevice, pid: int) -> str:
+        caller = callers.read_caller(pid, pid, 0, b"python3", mount_ns=0, syscall_nr=0)
         intent = Intent(0, UseKind.WRITE_OPEN, caller, dev=known.device.dev, device=known.device)
         decision = decide(self._policy.now, intent, known.facts)
         return decision.reason if decision.action is PolicyVerdict.REFUSE and decision.rule else ""
 
 
-def _is_enforced(known: Known) -> bool:
+def _is_enforced(known: KnownDevice) -> bool:
     return known.guarding.guarded and not known.guarding.audit

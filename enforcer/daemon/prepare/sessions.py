@@ -48,25 +48,29 @@ class Portal(NamedTuple):
         return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
 
 
-def of(target: str, portal: Portal | None = None) -> list[Path]:
+def find(target: str, portal: Portal | None = None) -> list[Path]:
     """List the sessions with a target, in any state: all, or those through one portal."""
-    found = [each for each in _SESSIONS.glob("session*") if _text(each / "targetname").lower() == target.lower()]
+    found = [
+        each for each in _SESSIONS.glob("session*") if _read_attribute(each / "targetname").lower() == target.lower()
+    ]
     return [each for each in found if portal is None or _portal(each) == portal]
 
 
-def working(target: str) -> set[Portal]:
+def working_portals(target: str) -> set[Portal]:
     """Return the portals through which this node is logged in to a target now."""
-    return {_portal(each) for each in of(target) if _text(each / "state") == "LOGGED_IN"}
+    return {_portal(each) for each in find(target) if _read_attribute(each / "state") == "LOGGED_IN"}
 
 
 def _portal(session: Path) -> Portal:
     """Return the portal that the login named. The target may have redirected it, and some adapters tell only that."""
     name = f"connection{session.name.removeprefix('session')}:0"
     place = session / "device" / name / "iscsi_connection" / name
-    return Portal.of(*(_text(place / f"persistent_{key}") or _text(place / key) for key in ("address", "port")))
+    return Portal.of(
+        *(_read_attribute(place / f"persistent_{key}") or _read_attribute(place / key) for key in ("address", "port"))
+    )
 
 
-def _text(file: Path) -> str:
+def _read_attribute(file: Path) -> str:
     """Read an attribute. It is empty while its session comes or goes."""
     try:
         return os.fsdecode(file.read_bytes().strip())
@@ -74,16 +78,16 @@ def _text(file: Path) -> str:
         return ""
 
 
-def uppermost(target: str, portal: Portal | None = None) -> Iterator[tuple[str, DevNum]]:
+def top_devices(target: str, portal: Portal | None = None) -> Iterator[tuple[str, DevNum]]:
     """Yield name and number of each disk, partition or map on the sessions' disks on which no other device lies."""
-    for session in of(target, portal):
+    for session in find(target, portal):
         for disk in session.glob("device/target*/*/block/*"):
-            yield from _on(disk)
+            yield from _top_devices_on(disk)
 
 
-def _on(device: Path) -> Iterator[tuple[str, DevNum]]:
+def _top_devices_on(device: Path) -> Iterator[tuple[str, DevNum]]:
     above = [*(number.parent for number in device.glob("*/partition")), *device.glob("holders/*")]
     for each in above:
-        yield from _on(each)
+        yield from _top_devices_on(each)
     if not list(device.glob("holders/*")):  # a disk with partitions can be used as a whole, too
         yield device.name, DevNum.parse((device / "dev").read_text())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The commands of each kind of step, and how to tell that there is nothing to do.
+"""The commands of each kind of step, and the check that there is nothing to do.
 
 What the options mean: systemctl(1), lvchange(8), iscsiadm(8), drbdadm(8), mount(8), as in Debian 12 and 13.
 """
@@ -13,111 +13,113 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.daemon.prepare import logins
-from enforcer.daemon.prepare.commands import Command, Commands, StepFailed, named, shown
-from enforcer.linux.processes.trusted_programs import untrusted
-from enforcer.policy.steps import OF_THE_MOUNT, Step, StepKind, filled
+from enforcer.daemon.prepare.commands import Argv, CommandRunner, StepFailed, format_command, safe_command_name
+from enforcer.linux.processes.trusted_programs import untrusted_reason
+from enforcer.policy.steps import OF_THE_MOUNT, PrepareStep, StepKind, fill_arguments
 from enforcer.storage import mounts
 from enforcer.storage.identity.names import lvm_names
 from enforcer.util.redact import without_login
 
 SESSION = "iscsi "  # how the names of what such a step brings begin
-_OF_THE_SITE = "run"  # the first word of what a program of the site brings
-_LOOK_S = 10.0  # for a command that only looks
+_SITE_PREFIX = "run"  # the first word of what a program of the site brings
+_CHECK_S = 10.0  # for a command that only looks
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
-    """What one step does for one mount."""
+class StepCommands:
+    """The commands of one step for one mount."""
 
     brings: str  # names what it brings, in whichever way another rule says it
-    do: Command
-    undo: Command
+    do: Argv
+    undo: Argv
     within_s: float
     done: Callable[[], bool] | None = None  # reads a file
-    done_if: Command = ()  # or a command that exits with 0 if there is nothing to do
-    says: str = ""  # what that command has to print first
-    again: bool = False  # is tried until its time is over, for what it needs may just be coming
+    done_if: Argv = ()  # or a command that exits with 0 if there is nothing to do
+    expected_output: str = ""  # what that command has to print first
+    retry: bool = False  # is tried until its time is over, for what it needs may just be coming
     unit: str = ""  # that it starts
-    login: logins.Login | None = None  # does ``do`` and ``undo`` portal by portal
+    login: logins.IscsiLogin | None = None  # does ``do`` and ``undo`` portal by portal
 
     @property
-    def can_tell(self) -> bool:
-        """True if it can tell whether there is something to do."""
+    def can_check_done(self) -> bool:
+        """True if it can check whether there is something to do."""
         return self.done is not None or bool(self.done_if)
 
-    async def is_done(self, commands: Commands) -> bool:
-        """Whether there is nothing to do. Raises StepFailed."""
+    async def is_done(self, commands: CommandRunner) -> bool:
+        """Return True if there is nothing to do. Raises StepFailed."""
         if self.done is not None:
             return self.done()
         if not self.done_if:
             return False
-        ended = await commands.run(self.done_if, min(_LOOK_S, self.within_s), ours=is_ours(self.brings))
-        return not ended.code and ended.said.startswith(self.says)
+        ended = await commands.run(self.done_if, min(_CHECK_S, self.within_s), ours=is_ours(self.brings))
+        return not ended.code and ended.output_tail.startswith(self.expected_output)
 
     def __str__(self) -> str:
-        return named(self.do, ours=is_ours(self.brings))
+        return safe_command_name(self.do, ours=is_ours(self.brings))
 
 
 def is_ours(brings: str) -> bool:
-    """Tell whether we build the commands of a step. Those of a site may have a password as an argument."""
-    return not brings.startswith(f"{_OF_THE_SITE} ")
+    """Return True if we build the commands of a step. Those of a site may have a password as an argument."""
+    return not brings.startswith(f"{_SITE_PREFIX} ")
 
 
-def work_of(step: Step, names: Mapping[str, str]) -> Work:
-    """``names``: ``source`` and ``target`` of the mount, as it gave them, and its ``volume``, if that is known.
+def commands_for(step: PrepareStep, names: Mapping[str, str]) -> StepCommands:
+    """Build the commands of a step. Raises StepFailed.
 
-    Raises StepFailed.
+    ``names`` has the ``source`` and ``target`` of the mount, as it gave them, and its ``volume``, if that is known.
     """
     word = step.words[0]
     match step.kind:
         case StepKind.UNIT:
             active = ("systemctl", "is-active", "--quiet", "--", word)
             start, stop = (("systemctl", verb, "--", word) for verb in ("start", "stop"))
-            return Work(f"unit {word}", start, stop, step.within_s, done_if=active, unit=word)
+            return StepCommands(f"unit {word}", start, stop, step.within_s, done_if=active, unit=word)
         case StepKind.LVM:
             volume = names.get("volume") or _volume(names.get("source", "")) if word == OF_THE_MOUNT else word
             on, off = (("lvchange", "--activate", value, volume) for value in "yn")
-            return Work(f"lvm {volume}", on, off, step.within_s, lambda: os.path.lexists(f"/dev/{volume}"), again=True)
+            return StepCommands(
+                f"lvm {volume}", on, off, step.within_s, lambda: os.path.lexists(f"/dev/{volume}"), retry=True
+            )
         case StepKind.ISCSI:
-            up, down = (logins.command(word, step.portal, verb) for verb in ("--login", "--logout"))
-            login = logins.Login(word, step.portal)
-            return Work(f"{SESSION}{word.lower()}", up, down, step.within_s, login.is_done, login=login)
+            up, down = (logins.iscsiadm_command(word, step.portal, verb) for verb in ("--login", "--logout"))
+            login = logins.IscsiLogin(word, step.portal)
+            return StepCommands(f"{SESSION}{word.lower()}", up, down, step.within_s, login.is_done, login=login)
         case StepKind.DRBD:
             role, up, down = (("drbdadm", verb, word) for verb in ("role", "primary", "secondary"))
-            return Work(f"drbd {word}", up, down, step.within_s, done_if=role, says="Primary")
+            return StepCommands(f"drbd {word}", up, down, step.within_s, done_if=role, expected_output="Primary")
         case StepKind.MOUNT:
             brings, up, down = f"mount {os.path.normpath(word)}", ("mount", "--", word), ("umount", "--", word)
-            return Work(brings, up, down, step.within_s, lambda: _is_mounted(word))
+            return StepCommands(brings, up, down, step.within_s, lambda: _is_mounted(word))
         case StepKind.RUN:
-            run, undo, done = (_program(words, names) for words in (step.words, step.undo, step.done))
-            return Work(shlex.join((_OF_THE_SITE, *run, *undo)), run, undo, step.within_s, done_if=done)
+            run, undo, done = (_site_command(words, names) for words in (step.words, step.undo, step.done))
+            return StepCommands(shlex.join((_SITE_PREFIX, *run, *undo)), run, undo, step.within_s, done_if=done)
 
 
-def _program(words: tuple[str, ...], names: Mapping[str, str]) -> Command:
-    """Raises StepFailed."""
+def _site_command(words: tuple[str, ...], names: Mapping[str, str]) -> Argv:
+    """Fill in the command of a site's program, which must be trusted. Raises StepFailed."""
     if not words:
         return ()
-    if what := untrusted(words[0]):
-        raise StepFailed(f"{named(words)} {what}")
+    if problem := untrusted_reason(words[0]):
+        raise StepFailed(f"{safe_command_name(words)} {problem}")
     try:
-        return filled(words, names, _is_plain)
+        return fill_arguments(words, names, _is_plain)
     except ValueError as error:
         raise StepFailed(str(error)) from None
 
 
 def _is_plain(name: str) -> bool:
-    """No program takes it for an option."""
+    """Return True if no program takes the name for an option."""
     return bool(name) and not name.startswith("-")
 
 
 def _volume(source: str) -> str:
-    """``group/volume`` of a device path, whichever of its two forms it has. Raises StepFailed."""
+    """Return ``group/volume`` of a device path, in either of its two forms. Raises StepFailed."""
     if source.startswith("/dev/mapper/") and (parts := lvm_names(source.removeprefix("/dev/mapper/"))):
         return f"{parts[0]}/{parts[1]}"
     group, slash, volume = source.removeprefix("/dev/").partition("/")
     if source.startswith("/dev/") and slash and "/" not in volume and _is_plain(group) and _is_plain(volume):
         return f"{group}/{volume}"
-    raise StepFailed(f"{shown((without_login(source),))} names no logical volume")
+    raise StepFailed(f"{format_command((without_login(source),))} names no logical volume")
 
 
 def _is_mounted(target: str) -> bool:

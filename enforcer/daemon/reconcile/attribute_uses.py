@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Publishes this node's disks in use through Pacemaker, because the store sqlite tells other nodes nothing.
+"""Publish this node's disks in use through Pacemaker, because no other node reads sqlite.
 
 It runs beside the rounds and the verdicts, and delays neither. A value that outlived its use would refuse a move. So
-the end of a use is told at once, and the value is withdrawn when the daemon ends in any way.
+the end of a use is published at once, and the value is withdrawn when the daemon ends in any way.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import secrets
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Awaitable, Callable
 
-from enforcer.cluster.pacemaker.node_uses import WITHDRAW, Attribute, encode
+from enforcer.cluster.pacemaker.node_uses import WITHDRAW, NodeAttribute, encode
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.linux.processes import run_async
@@ -30,10 +30,13 @@ _ENDS = (EventKind.USE_END, EventKind.SB_GONE, EventKind.UMOUNT)
 
 
 class AttributeUses:
-    """``look(same_round)`` returns the uses now. All methods run on the daemon's loop."""
+    """Publishes the uses in a node attribute.
 
-    def __init__(self, look: Callable[[bool], Awaitable[frozenset[UnleasedUse]]], attribute: Attribute) -> None:
-        self._look, self._attribute = look, attribute
+    ``scan(same_round)`` returns the current uses. All methods run on the daemon's loop.
+    """
+
+    def __init__(self, scan: Callable[[bool], Awaitable[frozenset[UnleasedUse]]], attribute: NodeAttribute) -> None:
+        self._scan, self._attribute = scan, attribute
         self._tag = secrets.token_hex(4)
         self._sent = ""
         self._check_s = 0.0  # clock of the loop
@@ -41,12 +44,12 @@ class AttributeUses:
         self._ended = asyncio.Event()
         self._withdrawer: Process | None = None
 
-    def hear(self, event: KernelEvent) -> None:
+    def on_kernel_event(self, event: KernelEvent) -> None:
         if self._has_data and event.kind in _ENDS:
             self._ended.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Publish the uses in each round, and at once when one ends."""
         clock = asyncio.get_running_loop().time
         round_s = clock()
         while True:
@@ -54,7 +57,7 @@ class AttributeUses:
             round_s = round_s if same_round else clock() + ROUND_S
             self._ended.clear()
             try:
-                await self._publish(await self._look(same_round))
+                await self._publish(await self._scan(same_round))
             except Exception:
                 log.exception("cannot publish the disks in use; retrying")
             await asyncio.sleep(_PAUSE_S)
@@ -77,13 +80,13 @@ class AttributeUses:
     async def _send(self, value: str) -> None:
         if self._withdrawer is None or self._withdrawer.returncode is not None:
             script = f"trap '' INT TERM HUP; read _; {WITHDRAW}"  # its input ends with the daemon, even a killed one
-            how = {"stdin": PIPE, "stdout": DEVNULL, "stderr": DEVNULL, "cwd": "/", "env": self._attribute.env}
-            self._withdrawer = await run_async.start("/bin/sh", "-c", script, own_session=True, **how)
+            options = {"stdin": PIPE, "stdout": DEVNULL, "stderr": DEVNULL, "cwd": "/", "env": self._attribute.env}
+            self._withdrawer = await run_async.start("/bin/sh", "-c", script, own_session=True, **options)
         self._sent = value
         await self._attribute.update(value, _ANSWER_S)
 
     async def withdraw(self) -> None:
-        """Call it when :meth:`run` has ended."""
+        """Withdraw the published value. Call it when :meth:`run` has ended."""
         if self._withdrawer is not None and self._withdrawer.stdin is not None:
             self._withdrawer.stdin.close()
             with contextlib.suppress(TimeoutError):

@@ -8,26 +8,35 @@ import contextlib
 from collections.abc import Sequence
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.model.disks.disk_facts import LEFT
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness, NodeRecord
-from enforcer.model.reservations.roster import Boot, Role, boot_of
-from enforcer.stores.interface import LeaseStore, TellsAbsences
+from enforcer.model.reservations.roster import Boot, RosterRole, boot_of
+from enforcer.stores.interface import EstimatesAbsences, LeaseStore
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.errors import EnforcerError
 
 _LIMIT_S = 2.0
 
 
-class Blockers:
-    """It asks the store only when somebody wants to know, and the last round has seen a silent node or a conflict."""
+class BlockerFinder:
+    """Finds the blocking records of silent boots.
+
+    It reads the store only on request, and only if the last round has seen a silent node or a conflict.
+    """
 
     def __init__(
-        self, me: Holder, store: LeaseStore, state: StoreState, devices: Devices, conflicts: Conflicts, uses: PeerUses
+        self,
+        me: Holder,
+        store: LeaseStore,
+        state: StoreHealth,
+        devices: Devices,
+        conflicts: ConflictTracker,
+        uses: PeerUses,
     ) -> None:
         self._me, self._store, self._state = me, store, state
         self._devices, self._conflicts, self._uses = devices, conflicts, uses
@@ -35,7 +44,7 @@ class Blockers:
 
     async def as_leases(self) -> Sequence[HeldLease]:
         """List conflict reports, uses without a lease and entries of rosters. A silent store leaves the last list."""
-        if not self._state.trouble:
+        if not self._state.error:
             with contextlib.suppress(EnforcerError, TimeoutError):
                 async with asyncio.timeout(_LIMIT_S):
                     self._found = await self._find()
@@ -50,20 +59,20 @@ class Blockers:
         reports = [((x.node, x.boot_id), x.resource) for x in self._conflicts.known]
         found = [_as_lease(*each, Liveness.STRANDED) for each in reports if each[0] not in live]
         silent = [x for x in records if boot_of(x.holder) not in live and LEFT not in x.luns]
-        uses = await self._uses.of_data(silent, self._is_enforced)
+        uses = await self._uses.data_uses(silent, self._is_enforced)
         found += (_as_lease(*each, Liveness.STRANDED) for each in uses)
-        for lun, members in (await store.rosters().all() if isinstance(store, HasRosters) else {}).items():
-            if writers := {x.boot for x in members if x.role in (Role.WRITER, Role.BARRED)} - live:
+        for lun, members in (await store.rosters().read_all() if isinstance(store, HasRosters) else {}).items():
+            if writers := {x.boot for x in members if x.role in (RosterRole.WRITER, RosterRole.BARRED)} - live:
                 writers -= {boot_of(held.lease.holder) for held in await store.leases(lun)}
                 found += (_as_lease(boot, ResourceId(lun), Liveness.PREEMPTIBLE) for boot in writers)
         fenced = await store.fences() if found else {}
         return [x for x in found if boot_of(x.lease.holder) not in fenced and self._is_enforced(x.lease.resource)]
 
     async def _as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
-        return await self._store.as_peers(records) if isinstance(self._store, TellsAbsences) else records
+        return await self._store.as_peers(records) if isinstance(self._store, EstimatesAbsences) else records
 
     def _is_enforced(self, resource: ResourceId) -> bool:
-        guardings = (self._devices.known[dev].guarding for dev in self._devices.catalogue.meeting(resource))
+        guardings = (self._devices.known[dev].guarding for dev in self._devices.catalogue.overlapping(resource))
         return is_pool(resource.lun) or any(each.guarded and not each.audit for each in guardings)
 
 

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Every guarded device that is in use needs its lease, whenever the use began and the device came to be guarded.
+"""Ensure that every guarded device in use has its lease.
 
-What is in use here and leased to another node cannot be settled any more. It is told as a conflict.
-A local disk that ceases to be guarded gives its lease back, also while it is in use.
+That holds whenever the use began and the device came to be guarded. A device in use here and leased to another node
+cannot be settled any more, and is reported as a conflict. A local disk that ceases to be guarded releases its lease,
+also while it is in use.
 """
 
 from __future__ import annotations
@@ -12,24 +13,24 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.peers.stack_names import StackNames
-from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.pools.older_pools import OlderPools
 from enforcer.daemon.reconcile.own_uses import OwnUses
-from enforcer.daemon.requests.stages.consent import Consent
-from enforcer.daemon.usage.scans import Scans
+from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.usage.scans import UsageScanner
 from enforcer.model.disks.pools import Pool, is_pool, pools_in
-from enforcer.model.disks.resource import LOOK_LOCAL, Device, DevNum, ResourceId
+from enforcer.model.disks.resource import LOCAL_TRANSPORTS, Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import is_change
-from enforcer.model.lease import Guarantee, HeldLease, Standing
-from enforcer.policy.engine import guards
+from enforcer.model.lease import Guarantee, HeldLease, LeaseStatus
+from enforcer.policy.engine import decide_guard
 from enforcer.storage.identity.system import SWAP
-from enforcer.stores.interface import Telling
+from enforcer.stores.interface import StoreReader
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
@@ -42,18 +43,18 @@ class CoveredUses:
         self,
         devices: Devices,
         leases: Leases,
-        consent: Consent,
-        conflicts: Conflicts,
+        manager_stage: ManagerStage,
+        conflicts: ConflictTracker,
         notice: Callable[[str, str, Mapping[str, object]], None],
         pools: OlderPools | None,
         writers: UnleasedWriters,
     ) -> None:
         self._devices, self._leases = devices, leases
-        self._consent, self._conflicts, self._notice = consent, conflicts, notice
+        self._manager_stage, self._conflicts, self._notice = manager_stage, conflicts, notice
         self._pools = pools
         self._writers = writers
         self._older = devices.uses.older
-        self._scans = Scans(self._older, leases.uses, devices.uses.use_of)
+        self._scans = UsageScanner(self._older, leases.uses, devices.uses.describe_use)
         self._refused_ns: dict[DevNum, int] = {}  # the first refusal of each use that is still refused
         self._unproved: set[DevNum] = set()  # of those, the older uses that have not been seen since
         self._suspects: set[DevNum] = set()
@@ -61,9 +62,12 @@ class CoveredUses:
         self.has_asked = False  # for a lease, in that round
 
     async def adopt(self) -> None:
-        """Take up what this node held before the daemon started. Raises StoreUnavailable, LeaseLost."""
-        for sentence, facts in await self._leases.take_up():
-            self._notice("adopt", sentence, facts)
+        """Adopt the leases that this node held before the daemon started.
+
+        Raises StoreUnavailable, LeaseLost.
+        """
+        for message, facts in await self._leases.adopt_with_facts():
+            self._notice("adopt", message, facts)
 
     def write_off(self) -> None:
         """Forget the left-over counts of guarded devices without a lease, for which no release does that.
@@ -71,69 +75,72 @@ class CoveredUses:
         They are from before a rule or an upgrade, and would starve the watchdog in an outage. While the store answers,
         :meth:`cover` finds them.
         """
-        for dev in self._leases.uses.counted():
+        for dev in self._leases.uses.counted_devices():
             known = self._devices.known.get(dev)
-            if known is not None and known.guarding.guarded and not self._devices.table.covering(known.device):
+            if known is not None and known.guarding.guarded and not self._devices.table.covering_leases(known.device):
                 self._leases.uses.write_off_closed(dev)
 
     async def cover(self) -> bool:
-        """Look once at every device that may be in use. False if one stays in use without a lease."""
-        await self._writers.round(self._suspects)
-        self._conflicts.begin(StackNames(self._devices.known))
+        """Check every device that may be in use once. False if one stays in use without a lease."""
+        await self._writers.run_round(self._suspects)
+        self._conflicts.start_round(StackNames(self._devices.known))
         suspects, uncovered = set[DevNum](), set[DevNum]()
         self.has_asked = False
         uses, readers = self._leases.uses, self._leases.readers.all()
-        counted = uses.counted()
+        counted = uses.counted_devices()
         perhaps_used = [dev for dev, known in self._devices.known.items() if known.device.in_use or dev in counted]
-        async for dev in in_portions(perhaps_used):
+        async for dev in in_batches(perhaps_used):
             known = self._devices.known.get(dev)
             if known is None or not known.guarding.guarded or not known.device.resources:
                 continue
             if dev in readers:
                 continue  # it writes nothing, so without a lease it is no conflict
             uncounted = bool(known.device.in_use)
-            if self._leases.covered(known.device) and dev not in self._unproved:
-                self._conflicts.leased(dev)
-                if uncounted and not uses.permitted(dev):
+            if self._leases.is_covered(known.device) and dev not in self._unproved:
+                self._conflicts.record_leased_use(dev)
+                if uncounted and not uses.permitted_count(dev):
                     await self._keep_for(known.device)
-            elif uncounted or (uses.seems_used(dev) and not self._devices.table.of_metadata(known.device)):
+            elif uncounted or (uses.seems_used(dev) and not self._devices.table.metadata_leases(known.device)):
                 suspects.add(dev)
                 uses.write_off_closed(dev)
-                if not uncounted and (dev not in self._suspects or not await uses.used(dev)):
+                if not uncounted and (dev not in self._suspects or not await uses.is_used(dev)):
                     continue  # perhaps it just ends: looked at again in the next round
                 if not self.has_asked and self._pools is not None:
                     await self._pools.find_members()
                 self.has_asked = True
-                if not await self._take(known):
+                if not await self._acquire(known):
                     uncovered.add(dev)
         self._suspects, self.uncovered = suspects, uncovered
         self._refused_ns = {dev: at_ns for dev, at_ns in self._refused_ns.items() if dev in uncovered}
         self._unproved &= uncovered
         if self._pools is not None:
-            await self._pools.cover(self._conflicts)
+            await self._pools.acquire_missing_leases(self._conflicts)
         return not uncovered
 
-    async def settle(self, now: Telling) -> None:
-        """After each look: tell the other nodes of conflicts, and hear of theirs. Raises StoreUnavailable."""
-        await self._conflicts.settle({lease.resource for lease, _ in self._leases.held()}, now)
+    async def settle(self, reader: StoreReader) -> None:
+        """Publish this node's conflicts and read those of the others, after each read of the store.
+
+        Raises StoreUnavailable.
+        """
+        await self._conflicts.finish_round({lease.resource for lease, _ in self._leases.held()}, reader)
 
     async def _keep_for(self, device: Device) -> None:
         """Keep the leases of an older use. If they are not usable yet, read the use again, which may prove it."""
-        if any(held.stale for held in filter(None, map(self._leases.of, device.resources))):
-            await self._scans.writer_now(device.dev)
+        if any(held.stale for held in filter(None, map(self._leases.get, device.resources))):
+            await self._scans.recheck_write_use(device.dev)
         self._leases.mark_uncounted(device)
 
-    async def _take(self, known: Known) -> bool:
-        """True if it is leased now, or needs no lease any more."""
+    async def _acquire(self, known: KnownDevice) -> bool:
+        """Acquire the lease of a device in use. True if it is leased now, or needs no lease any more."""
         device = known.device
         if self._has_ended(device.dev):
             return True
-        denied = await self._consent.take_in_use(device)
+        denied = await self._manager_stage.acquire_for_existing_use(device)
         if denied is None:
             now = self._devices.known.get(device.dev)
             facts = {
                 "resources": [*map(str, device.resources)],
-                "token": self._devices.table.entry(now).token if now else 0,
+                "token": self._devices.table.build_entry(now).token if now else 0,
             }
             self._notice("adopt", f"{device.name}, in use here, is leased now", facts)
             return True
@@ -141,17 +148,20 @@ class CoveredUses:
             return True
         if not await self._outlasts_refusal(device.dev):
             return False
-        if denied.standing is Standing.ELSEWHERE and denied.blocking:
-            self._conflicts.found(device, denied)
+        if denied.standing is LeaseStatus.ELSEWHERE and denied.blocking:
+            self._conflicts.record_conflict(device, denied)
         else:
-            self._conflicts.unclear(device, denied)
+            self._conflicts.record_unleased_use(device, denied)
         return False
 
     def _has_ended(self, dev: DevNum) -> bool:
         return not (self._older.seen_since(dev) or self._leases.uses.seems_used(dev))
 
     async def _outlasts_refusal(self, dev: DevNum) -> bool:
-        """Tell whether a use was seen after it was first refused its lease. An earlier finding is no conflict yet."""
+        """Return True if a use was seen after it was first refused its lease.
+
+        An earlier finding is no conflict yet.
+        """
         since_ns = self._refused_ns.setdefault(dev, boot_ns())
         if self._leases.uses.seems_used(dev) or self._older.seen_since(dev, since_ns) or await self._scans.confirm(dev):
             self._unproved.discard(dev)
@@ -160,15 +170,17 @@ class CoveredUses:
         return dev not in self._unproved
 
     def used(self) -> frozenset[ResourceId]:
-        """Whatever is held here and in use, as the kernel counts."""
+        """Return the resources that are held here and in use, as the kernel counts."""
         devices = {
-            lease.resource: self._devices.entries.counted_for(lease.resource) for lease, _ in self._leases.held()
+            lease.resource: self._devices.entries.devices_keeping(lease.resource) for lease, _ in self._leases.held()
         }
-        return frozenset(r for r, below in devices.items() if any(self._leases.uses.busy(dev) for dev in below))
+        return frozenset(r for r, below in devices.items() if any(self._leases.uses.is_busy(dev) for dev in below))
 
 
 class LocalLeases:
-    """Gives back the leases of local disks that are guarded no more. Its store must tell the LUNs of every node.
+    """Releases the leases of local disks that are no longer guarded.
+
+    Its store must show the LUNs of every node.
 
     Such a lease would make ``drain`` unmount the disk, and a store outage cut it or reset the node. But a rule may be
     missing on this node alone, and then the lease is all that keeps an enforcing peer out. So the proof is that of
@@ -180,15 +192,16 @@ class LocalLeases:
         devices: Devices,
         leases: Leases,
         policy: CurrentPolicy,
-        all_told: Callable[[], bool],
+        all_published: Callable[[], bool],
         own_uses: OwnUses,
     ) -> None:
-        """``all_told()``: every other node runs, and has listed its disks.
+        """Store the collaborators.
 
-        ``own_uses`` must have published the use of a lease before that goes.
+        ``all_published()`` is True if every other node runs, and has listed its disks. ``own_uses`` must have published
+        the use of a lease before that is released.
         """
         self._own_uses = own_uses
-        self._all_told = all_told
+        self._all_published = all_published
         self._devices = devices
         self._leases = leases
         self._policy = policy
@@ -197,36 +210,48 @@ class LocalLeases:
         self._shared_pools: set[Pool] = set()  # a peer could run such a pool from a member that has left it here
         self._settled: tuple[object, ...] = ()
 
-    async def hear(self, stored: tuple[HeldLease, ...]) -> None:
-        """Call it after a round has learnt what the other nodes see. Raises EnforcerError, OSError."""
+    async def on_leases(self, stored: tuple[HeldLease, ...]) -> None:
+        """Release the local leases, after a round has learnt what the other nodes see.
+
+        Raises EnforcerError, OSError.
+        """
         catalogue = self._devices.catalogue
-        state = (catalogue.changes, catalogue.judgements, self._devices.other_nodes.seen(), self._all_told(), stored)
+        state = (
+            catalogue.changes,
+            catalogue.guarding_changes,
+            self._devices.other_nodes.nodes_by_lun(),
+            self._all_published(),
+            stored,
+        )
         if state == self._settled:
             return
-        self._reported.update(self._devices.other_nodes.seen())
+        self._reported.update(self._devices.other_nodes.nodes_by_lun())
         for lease, _ in self._leases.held():
             if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
                 self._shared_pools.update(pools_in(lease.facts))
-        going = [lease for lease, _ in self._leases.held() if self._can_go(lease.resource)]
-        if not self._own_uses.can_do_without(frozenset(lease.resource for lease in going)):
+        going = [lease for lease, _ in self._leases.held() if self._can_release(lease.resource)]
+        if not self._own_uses.can_release(frozenset(lease.resource for lease in going)):
             return
         for lease in going:
             self._pools.update(pool.resource for pool in pools_in(lease.facts))
-            await self._give_back(lease.resource)
-        self._pools = {pool for pool in self._pools if self._leases.of(pool) is not None}
-        for pool in [pool for pool in self._pools if self._can_go(pool)]:
-            await self._give_back(pool)
+            await self._release(lease.resource)
+        self._pools = {pool for pool in self._pools if self._leases.get(pool) is not None}
+        for pool in [pool for pool in self._pools if self._can_release(pool)]:
+            await self._release(pool)
         self._settled = state
 
-    async def _give_back(self, resource: ResourceId) -> None:
-        if await self._leases.releases.release_in_use(resource, partial(self._can_go, resource)):
+    async def _release(self, resource: ResourceId) -> None:
+        if await self._leases.releases.release_in_use(resource, partial(self._can_release, resource)):
             log.info("%s is released: it is not guarded, looks local, and no other node reports it", resource)
 
-    def _can_go(self, resource: ResourceId) -> bool:
-        """A pool keeps all its leases if one of its members is guarded, or may be shared."""
-        held = self._leases.of(resource)
+    def _can_release(self, resource: ResourceId) -> bool:
+        """Return True if a lease may be released.
+
+        A pool keeps all its leases if one of its members is guarded, or may be shared.
+        """
+        held = self._leases.get(resource)
         if held is None or not (
-            self._devices.other_nodes.alone or (self._devices.other_nodes.seen() and self._all_told())
+            self._devices.other_nodes.alone or (self._devices.other_nodes.nodes_by_lun() and self._all_published())
         ):
             return False
         pools = pools_in(held.lease.facts)
@@ -238,7 +263,7 @@ class LocalLeases:
         return all(self._is_local(each) and not any(map(self._is_guarded, self._known(each))) for each in disks)
 
     def _is_local(self, resource: ResourceId) -> bool:
-        held = self._leases.of(resource)
+        held = self._leases.get(resource)
         if held is None or held.lease.guarantee is Guarantee.RESERVATION:  # the settings call that LUN shared
             return False
         if held.readopted and not self._devices.other_nodes.alone:  # a peer may have reported it to the daemon before
@@ -248,16 +273,19 @@ class LocalLeases:
         known = self._known(resource)
         return bool(known) and all(map(_looks_local, known))
 
-    def _known(self, resource: ResourceId) -> list[Known]:
-        return [self._devices.known[dev] for dev in self._devices.entries.counted_for(resource)]
+    def _known(self, resource: ResourceId) -> list[KnownDevice]:
+        return [self._devices.known[dev] for dev in self._devices.entries.devices_keeping(resource)]
 
-    def _is_guarded(self, known: Known) -> bool:
-        """Ask the policy too, because a reload judges the devices in portions."""
+    def _is_guarded(self, known: KnownDevice) -> bool:
+        """Return True if a device is guarded.
+
+        Ask the policy too, because a reload judges the devices in portions.
+        """
         if known.guarding.guarded or known.device.system == SWAP:
             return True
-        return guards(self._policy.now, known.device, known.facts).guarded
+        return decide_guard(self._policy.now, known.device, known.facts).guarded
 
 
-def _looks_local(known: Known) -> bool:
+def _looks_local(known: KnownDevice) -> bool:
     device = known.device
-    return not (known.facts.seen_by or device.problem) and frozenset() < device.all_transports <= LOOK_LOCAL
+    return not (known.facts.seen_by or device.problem) and frozenset() < device.all_transports <= LOCAL_TRANSPORTS

@@ -7,11 +7,11 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.node.session import SLACK_S
-from enforcer.stores.interface import LeaseStore, Telling
-from enforcer.stores.retiring import Retires
+from enforcer.stores.interface import LeaseStore, StoreReader
+from enforcer.stores.retiring import RetiresNodes
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
@@ -19,7 +19,10 @@ log = logging.getLogger(__name__)
 
 
 class FormerNames:
-    """``proven``: (name, boot id) of this machine's boots under other names, as ``node/machine.py`` proves them."""
+    """The names that this machine had before.
+
+    ``proven``: (name, boot id) of this machine's boots under other names, as ``node/machine.py`` proves them.
+    """
 
     def __init__(
         self,
@@ -30,30 +33,30 @@ class FormerNames:
         *,
         since_ns: int,
     ) -> None:
-        """``since_ns``: the start of the daemon, by the boot clock."""
+        """Store the collaborators. ``since_ns`` is the start of the daemon, by the boot clock."""
         self._proven, self._me, self._store, self._notice = proven, me, store, notice
         # The session of the boot before may still be running out. One that lasts longer is another machine's.
         self._runs_out_ns = since_ns + int((store.gone_after_s + SLACK_S) * 1e9)
 
-    async def others(self, records: Sequence[NodeRecord], now: Telling) -> Sequence[NodeRecord]:
+    async def others(self, records: Sequence[NodeRecord], reader: StoreReader) -> Sequence[NodeRecord]:
         """Retire the former names that have no session and no lease. Return the records that count as other nodes.
 
         A former name that cannot be retired yet counts only for the LUNs that it holds. Raises StoreUnavailable.
         """
-        ours = self._ours(records) if self._proven else {}
+        ours = self._own_records(records) if self._proven else {}
         if not ours:
             return records
         found = [record for record in records if record.holder.node not in ours]
-        leases = await now.leases()
+        leases = await reader.leases()
         for name, record in ours.items():
             held = frozenset(each.lease.resource.lun for each in leases if each.lease.holder.node == name)
             if held:
-                found.append(replace(record, luns=tuple(sorted(Published(held).entries()))))
+                found.append(replace(record, luns=tuple(sorted(PublishedFacts(held).entries()))))
             elif not record.live:
                 await self._retire(name)
         return found
 
-    def _ours(self, records: Sequence[NodeRecord]) -> dict[str, NodeRecord]:
+    def _own_records(self, records: Sequence[NodeRecord]) -> dict[str, NodeRecord]:
         """The names of which every record is proven to be this machine's."""
         foreign = {record.holder.node for record in records if not self._is_ours(record)}
         by_life = sorted(records, key=lambda record: record.live)
@@ -65,7 +68,7 @@ class FormerNames:
         return (holder.node, holder.boot_id) in self._proven and not renewed_elsewhere
 
     async def _retire(self, name: str) -> None:
-        if not isinstance(self._store, Retires):
+        if not isinstance(self._store, RetiresNodes):
             return
         try:
             await self._store.retire(name)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.leases import Leases
-from enforcer.model.disks.disk_facts import ANY_LUN, Published
+from enforcer.model.disks.disk_facts import ANY_LUN, PublishedFacts
 from enforcer.storage.marks import system_id
 from enforcer.util.clock import boot_ns
 
@@ -31,7 +31,7 @@ class MarkNames:
         self._next_ns = 0
         self._system_id = ""
 
-    async def added_to(self, mine: Published) -> Published:
+    async def add_names(self, mine: PublishedFacts) -> PublishedFacts:
         """Add the names that differ from the node's, and the LUNs that it uses without a lease."""
         host = os.uname().nodename
         await self._read(host)
@@ -42,7 +42,7 @@ class MarkNames:
             unleased=self._unleased(),
         )
 
-    async def until_due(self, next_lease: Callable[[], Awaitable[None]], round_s: float) -> None:
+    async def wait_until_due(self, next_lease: Callable[[], Awaitable[None]], round_s: float) -> None:
         """Wait for the next round. It is due at once if a lease may leave a system ID that the others do not know.
 
         They would take the group for a stranger's, and refuse its move. ``next_lease()`` waits for such a lease.
@@ -56,25 +56,29 @@ class MarkNames:
                         await self._read(os.uname().nodename)
 
     async def _read(self, host: str) -> None:
-        now = host, self._leases.vetoes.grants
+        now = host, self._leases.mark_checker.grants
         if now != self._read_for or boot_ns() >= self._next_ns:
             directory = os.environ.get("LVM_SYSTEM_DIR", system_id.DIRECTORY)
-            self._system_id = (await asyncio.to_thread(system_id.learn, self._root, host, directory)).own
+            self._system_id = (await asyncio.to_thread(system_id.read_system_ids, self._root, host, directory)).own
             self._read_for = now
             self._next_ns = boot_ns() + _REREAD_NS
 
     def _unleased(self) -> frozenset[str]:
-        """A round says that a disk is guarded before it leases the uses that are older than the guard."""
-        if self._devices.uses.unseen:
+        """List the guarded LUNs that are in use without a lease.
+
+        A round says that a disk is guarded before it leases the uses that are older than the guard.
+        """
+        if self._devices.uses.first_scan_pending:
             return frozenset({ANY_LUN})
         uses = self._leases.uses
-        counted = uses.counted()
+        counted = uses.counted_devices()
         perhaps_used = (
             known.device
             for dev, known in self._devices.known.items()
             if known.guarding.guarded and (known.device.in_use or dev in counted)
         )
-        uncovered = (x for x in perhaps_used if not self._leases.covered(x))  # first, because it needs no system call
+        # First, because it needs no system call.
+        uncovered = (x for x in perhaps_used if not self._leases.is_covered(x))
         used = (x for x in uncovered if x.in_use or uses.seems_used(x.dev))
-        unleased = (x for x in used if not self._devices.table.of_metadata(x))
+        unleased = (x for x in used if not self._devices.table.metadata_leases(x))
         return frozenset(resource.lun for device in unleased for resource in device.resources)

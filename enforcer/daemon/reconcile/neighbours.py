@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What this node and the others tell each other through the lease store: which LUNs each of them sees, and what it
-knows of them (``model/disks/disk_facts.py``).
+"""Exchange with the other nodes, through the lease store, which LUNs each one sees.
+
+Each also publishes what it knows of them (``model/disk_facts.py``).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Protocol
 from enforcer import __version__
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.peers.other_names import VIRTIO, Neighbour, OtherNames, compared
+from enforcer.daemon.devices.peers.other_names import VIRTIO, Neighbour, OtherNames, find_mismatches
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.release.kept_leases import KeptLeases
 from enforcer.daemon.reconcile.former_names import FormerNames
@@ -25,11 +26,11 @@ from enforcer.daemon.reconcile.mark_names import MarkNames
 from enforcer.daemon.reconcile.own_uses import OwnUses
 from enforcer.linux.files import atomic_file
 from enforcer.model.disks import disk_content
-from enforcer.model.disks.disk_facts import CLAIMS, HOME, STATE, USE, Published, UnleasedUse, read, uses_in
-from enforcer.model.disks.resource import LOOK_LOCAL, ResourceId
+from enforcer.model.disks.disk_facts import CLAIMS, HOME, STATE, USE, PublishedFacts, UnleasedUse, read, uses_in
+from enforcer.model.disks.resource import LOCAL_TRANSPORTS, ResourceId
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.node.session import SessionFacts
-from enforcer.stores.interface import HearsOfUses, LeaseStore, Telling, TellsAbsences, look_nearby
+from enforcer.stores.interface import EstimatesAbsences, LeaseStore, ObservesUses, StoreReader, read_nearby_snapshot
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 
@@ -38,47 +39,47 @@ _WITHDRAW_S = 2.0
 _WRITE_S = 0.5  # then the round goes on beside the write
 
 
-class Claims(Protocol):
+class ClaimsDisks(Protocol):
     """The part that claims the disks which only this node has."""
 
-    async def has_lost_a_disk(self) -> bool: ...
+    async def drop_lost_disks(self) -> bool: ...
 
-    def listed(self, mine: Published) -> Published: ...
+    def add_absent_luns(self, mine: PublishedFacts) -> PublishedFacts: ...
 
-    def added_to(self, mine: Published) -> Published: ...
+    def add_claims(self, mine: PublishedFacts) -> PublishedFacts: ...
 
-    def has_published(self, mine: Published) -> None: ...
+    def on_published(self, mine: PublishedFacts) -> None: ...
 
-    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+    async def settle(self, reader: StoreReader, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
 
 
-class Reports(Protocol):
+class ReportsHealth(Protocol):
     """The part that makes this node's state, and findings of the others'."""
 
-    async def state(self, names: Published) -> str: ...
+    async def state(self, names: PublishedFacts) -> str: ...
 
-    def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+    def on_records(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
 
 
-class Compares(Protocol):
+class ComparesDisks(Protocol):
     """The part that compares disks by their content."""
 
     async def refresh(self) -> None: ...
 
-    async def has_lost_a_disk(self) -> bool: ...
+    async def drop_lost_disks(self) -> bool: ...
 
-    def listed(self, mine: Published) -> Published: ...
+    def add_uuid_names(self, mine: PublishedFacts) -> PublishedFacts: ...
 
-    def added_to(self, mine: Published) -> Published: ...
+    def add_entries(self, mine: PublishedFacts) -> PublishedFacts: ...
 
     async def settle(
-        self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord], asked_ns: int
+        self, reader: StoreReader, own: Sequence[NodeRecord], others: Sequence[NodeRecord], asked_ns: int
     ) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
-class _Sorted:
-    """The records of one look. A store gives the same objects again for all that has not changed."""
+class _SortedRecords:
+    """The records of one read. A store gives the same objects again for all that has not changed."""
 
     nodes: tuple[NodeRecord, ...] = ()
     mine: Sequence[NodeRecord] = ()
@@ -86,7 +87,7 @@ class _Sorted:
     stateless: Sequence[NodeRecord] = ()  # the others without what does not concern the names of disks
     all_live: bool = True
 
-    def after(self, nodes: tuple[NodeRecord, ...], here: str) -> _Sorted:
+    def updated(self, nodes: tuple[NodeRecord, ...], here: str) -> _SortedRecords:
         if nodes is self.nodes:
             return self
         others = [each for each in nodes if each.holder.node != here]
@@ -99,15 +100,17 @@ class _Sorted:
         ]
         mine = [each for each in nodes if each.holder.node == here]
         is_same = stateless == self.stateless
-        return _Sorted(nodes, mine, others, self.stateless if is_same else stateless, all(x.live for x in others))
+        return _SortedRecords(
+            nodes, mine, others, self.stateless if is_same else stateless, all(x.live for x in others)
+        )
 
 
 def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
     return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME, CLAIMS, disk_content.ENTRY))])
 
 
-class Neighbours:
-    """Publishes what this node sees, and tells ``Devices`` what the others see."""
+class NeighbourExchange:
+    """Publishes what this node sees, and passes on to ``Devices`` what the others see."""
 
     def __init__(
         self,
@@ -123,27 +126,29 @@ class Neighbours:
         kept: KeptLeases | None,
         former: FormerNames | None,
         initiators: Callable[[], frozenset[str]] | None,
-        report: Reports | None,
+        report: ReportsHealth | None,
         mark_names: MarkNames | None,
         own_uses: OwnUses | None,
         peer_uses: PeerUses | None,
         homes: Callable[[], frozenset[str]],
-        claimant: Claims | None,
-        comparer: Compares | None,
+        claimant: ClaimsDisks | None,
+        comparer: ComparesDisks | None,
     ) -> None:
-        """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
+        """Store the collaborators.
+
+        ``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
         ``cache``: a file that keeps what the others see, for a daemon that starts while the store is out of reach.
-        ``manager_name()``: the entry with this boot's name in the cluster manager, or "".
-        ``old_maps()`` of logical volumes and ``kept`` leases are published for people on other nodes.
-        ``initiators``: None on a node that reserves nothing.
+        ``manager_name()``: the entry with this boot's name in the cluster manager, or "". ``old_maps()`` of logical
+        volumes and ``kept`` leases are published for people on other nodes. ``initiators``: None on a node that
+        reserves nothing.
         """
         self._store, self._devices, self._policy = store, devices, policy
         self._here, self._session, self._cache = here, session, cache
         self._published: tuple[object, ...] | None = None
-        self._heard: tuple[object, ...] | None = None  # from what the others were learnt last
-        self._to_remember = False
-        self._remembering: asyncio.Task[None] | None = None
+        self._learnt_from: tuple[object, ...] | None = None  # from what the others were learnt last
+        self._needs_save = False
+        self._saving: asyncio.Task[None] | None = None
         self.old_maps = old_maps
         self._kept = kept
         self._former, self._initiators = former, initiators
@@ -155,124 +160,136 @@ class Neighbours:
         self._manager_name = manager_name
         self._claimant = claimant
         self._comparer = comparer
-        self._absences = store if isinstance(store, TellsAbsences) else None
-        self._sorted = _Sorted()
+        self._absences = store if isinstance(store, EstimatesAbsences) else None
+        self._sorted = _SortedRecords()
         self._asked_ns = 0  # boot clock before the last look; its answer may have waited for this process
-        self._told_uses = frozenset[UnleasedUse]()
+        self._published_uses = frozenset[UnleasedUse]()
         self._wrong_uses = frozenset[UnleasedUse]()  # in this node's record, at the last look
 
-    async def look(self) -> Telling:
-        """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
+    async def take_snapshot(self) -> StoreReader:
+        """Read the store once, for all that a round needs. Raises StoreUnavailable."""
         asked_ns = boot_ns()
-        now = await look_nearby(self._store)
+        reader = await read_nearby_snapshot(self._store)
         self._asked_ns = asked_ns
-        return now
+        return reader
 
     async def publish(self, *, same_round: bool = False) -> bool:
-        """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
-        mine, digest = await self._devices.publication.now(), self._policy.now.digest
-        mine = self._claimant.listed(mine) if self._claimant else mine
-        mine = self._comparer.listed(mine) if self._comparer else mine
+        """Publish what this node sees. False if nothing has changed.
+
+        Raises StoreUnavailable, LeaseLost.
+        """
+        mine, digest = await self._devices.publication.published_async(), self._policy.now.digest
+        mine = self._claimant.add_absent_luns(mine) if self._claimant else mine
+        mine = self._comparer.add_uuid_names(mine) if self._comparer else mine
         state = await self._report.state(mine) if self._report else ""
         if self._mark_names is not None:
-            mine = await self._mark_names.added_to(mine)
+            mine = await self._mark_names.add_names(mine)
         if self._own_uses is not None:
-            mine = replace(mine, uses=await self._own_uses.now(same_round=same_round))
+            mine = replace(mine, uses=await self._own_uses.scan(same_round=same_round))
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         if homes := self._homes():
             mine = replace(mine, homes=homes)
         if entry := self._manager_name():
             mine = replace(mine, manager_name=entry)
-        mine = self._claimant.added_to(mine) if self._claimant else mine
-        mine = self._comparer.added_to(mine) if self._comparer else mine
+        mine = self._claimant.add_claims(mine) if self._claimant else mine
+        mine = self._comparer.add_entries(mine) if self._comparer else mine
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
-        told = replace(mine, version=__version__, old_maps=old, kept=kept, state=state)
+        full_record = replace(mine, version=__version__, old_maps=old, kept=kept, state=state)
         self._published = None  # a write without an answer may have been carried out
-        await self._store.publish(told.entries(), digest)
+        await self._store.publish(full_record.entries(), digest)
         self._published = wanted
-        self._told_uses = told.uses
+        self._published_uses = full_record.uses
         if self._claimant:
-            self._claimant.has_published(mine)
+            self._claimant.on_published(mine)
         return True
 
     async def withdraw_uses(self) -> None:
-        """Tell at once of uses that have ended or got a lease. They would refuse a failover if no round followed."""
-        if self._own_uses is not None and self._own_uses.has_data():
+        """Publish at once that uses have ended or got a lease.
+
+        They would refuse a failover if no round followed.
+        """
+        if self._own_uses is not None and self._own_uses.has_data_uses():
             with contextlib.suppress(EnforcerError, OSError):
                 async with asyncio.timeout(_WITHDRAW_S):
                     await self.publish(same_round=True)
 
     async def withdraw_claims(self) -> None:
-        """Tell at the stop of a disk that has just left. No fencing follows a shutdown, so its claim would stay."""
+        """Withdraw, at the stop, the claim on a disk that has just left.
+
+        No fencing follows a shutdown, so its claim would stay.
+        """
         with contextlib.suppress(EnforcerError, OSError):
             async with asyncio.timeout(_WITHDRAW_S):
-                lost = [await each.has_lost_a_disk() for each in (self._comparer, self._claimant) if each]
+                lost = [await each.drop_lost_disks() for each in (self._comparer, self._claimant) if each]
                 if any(lost):
                     await self.publish(same_round=True)
 
     def publish_again(self) -> None:
-        """The store may have lost what was published."""
+        """Make the next round publish again, because the store may have lost the record."""
         self._published = None
 
     async def read_new_disks(self) -> None:
-        """Open those without an identity that no comparison concerns. It needs no store."""
+        """Read new disks without an identity, and open those that no comparison concerns.
+
+        It needs no store.
+        """
         if self._comparer:
             await self._comparer.refresh()
 
-    async def learn(self, now: Telling) -> bool:
-        """Learn from the last look what the others see and claim. True if what they see has changed.
+    async def learn(self, reader: StoreReader) -> bool:
+        """Learn from the last read what the others see and claim. True if what they see has changed.
 
         Raises StoreUnavailable.
         """
-        changed = await self._learn_seen(now)
+        changed = await self._learn_seen(reader)
         if self._comparer:  # first, or a claim would open a disk that another node has under another name
-            await self._comparer.settle(now, self._sorted.mine, self._sorted.others, self._asked_ns)
+            await self._comparer.settle(reader, self._sorted.mine, self._sorted.others, self._asked_ns)
         if self._claimant:
-            await self._claimant.settle(now, self._sorted.mine, self._sorted.others)
+            await self._claimant.settle(reader, self._sorted.mine, self._sorted.others)
         return changed
 
-    async def _learn_seen(self, now: Telling) -> bool:
-        mine = await self._devices.publication.now()
-        nodes = await now.nodes()
+    async def _learn_seen(self, reader: StoreReader) -> bool:
+        mine = await self._devices.publication.published_async()
+        nodes = await reader.nodes()
         if self._peer_uses is not None:
-            self._peer_uses.learn(nodes, self._asked_ns)
-        found = self._sorted.after(nodes, self._here)
+            self._peer_uses.update(nodes, self._asked_ns)
+        found = self._sorted.updated(nodes, self._here)
         if found is not self._sorted:
             self._check_own_uses(found.mine)
         self._sorted = found
-        peers = found.others if self._former is None else await self._former.others(found.others, now)
+        peers = found.others if self._former is None else await self._former.others(found.others, reader)
         if peers is not found.others:
-            found = _Sorted(nodes, found.mine, peers, peers, all(each.live for each in peers))
+            found = _SortedRecords(nodes, found.mine, peers, peers, all(each.live for each in peers))
         records = found.stateless
         leases: tuple[HeldLease, ...] = ()
         older = any(not lun.startswith(VIRTIO) for lun in mine.former)
         if older or not found.all_live:
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
-            leases = await now.leases()
-        heard = (mine, records, leases)
+            leases = await reader.leases()
+        inputs = (mine, records, leases)
         if self._report is not None:
-            self._report.hear(found.mine, await self._absences.as_peers(peers) if self._absences else peers)
-        if heard == self._heard:
+            self._report.on_records(found.mine, await self._absences.as_peers(peers) if self._absences else peers)
+        if inputs == self._learnt_from:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]
         assumed = {x.holder.node: self._assumed(x.holder.node, mine) for x in records if x.luns_unknown}
-        others, seen = await asyncio.to_thread(_others, self._here, mine, records, held, assumed)
+        others, seen = await asyncio.to_thread(_other_names_and_seen, self._here, mine, records, held, assumed)
         if self._kept:
             self._kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
-        new = self._devices.other_nodes.seen_unknown() or seen != self._devices.other_nodes.seen()
+        new = self._devices.other_nodes.is_visibility_unknown() or seen != self._devices.other_nodes.nodes_by_lun()
         try:
             changed = await self._devices.classifier.set_seen_by(seen, others)
         finally:
             if new:  # only now, because a thread may be about to write what was known before
-                self._to_remember = True
-        self._heard = heard
+                self._needs_save = True
+        self._learnt_from = inputs
         return changed
 
-    def _assumed(self, node: str, mine: Published) -> Published:
+    def _assumed(self, node: str, mine: PublishedFacts) -> PublishedFacts:
         """Stand in for an unreadable record: the node sees what it saw, and each disk here that does not look local.
 
         To count local disks too would let one record refuse them on all nodes.
@@ -282,55 +299,64 @@ class Neighbours:
         luns = {
             r.lun
             for x in here
-            if devices.other_nodes.seen_unknown() or x.attached_by not in LOOK_LOCAL
+            if devices.other_nodes.is_visibility_unknown() or x.attached_by not in LOCAL_TRANSPORTS
             for r in x.resources
         }
-        saw = {lun for lun, nodes in devices.other_nodes.seen().items() if node in nodes}
+        saw = {lun for lun, nodes in devices.other_nodes.nodes_by_lun().items() if node in nodes}
         before = (each.published for each in devices.other_nodes.names.neighbours or () if each.node == node)
-        last = next(before, Published(mine.former, version=__version__))
+        last = next(before, PublishedFacts(mine.former, version=__version__))
         return replace(last, luns=last.luns | saw | (luns & mine.luns))
 
     def _check_own_uses(self, records: Sequence[NodeRecord]) -> None:
         """Repair the record after a late write, as of a killed daemon. Try once, because a store may drop entries."""
-        wrong = self._told_uses ^ uses_in([entry for record in records if record.live for entry in record.luns])
+        wrong = self._published_uses ^ uses_in([entry for record in records if record.live for entry in record.luns])
         if (wrong and wrong != self._wrong_uses) or any(record.luns_unknown for record in records):
             self.publish_again()
         self._wrong_uses = wrong
 
-    def all_told(self) -> bool:
-        """Tell whether every other node runs and has listed its disks. A silent one may have more disks by now."""
+    def have_all_published(self) -> bool:
+        """Return True if every other node runs and has listed its disks.
+
+        A silent one may have more disks by now.
+        """
         return all(each.live and each.policy_digest and not each.damaged for each in self._sorted.others)
 
-    async def tell_uses(self, used: Callable[[], frozenset[ResourceId]]) -> None:
-        """Tell a store that wants to hear it which leases are used. Raises StoreUnavailable, LeaseLost."""
-        if isinstance(self._store, HearsOfUses):
-            await self._store.in_use(used())
+    async def report_uses(self, used: Callable[[], frozenset[ResourceId]]) -> None:
+        """Report which leases are used, if the store wants that. Raises StoreUnavailable, LeaseLost."""
+        if isinstance(self._store, ObservesUses):
+            await self._store.notify_in_use(used())
 
-    async def remember_soon(self) -> None:
-        """Have a thread call :meth:`remember`, one at a time. A slow disk delays neither verdicts nor rounds."""
-        if self._to_remember and (self._remembering is None or self._remembering.done()):
-            self._remembering = asyncio.create_task(asyncio.to_thread(self.remember))
-            await asyncio.wait({self._remembering}, timeout=_WRITE_S)
+    async def save_soon(self) -> None:
+        """Call :meth:`save` in a thread, one at a time. A slow disk delays neither verdicts nor rounds."""
+        if self._needs_save and (self._saving is None or self._saving.done()):
+            self._saving = asyncio.create_task(asyncio.to_thread(self.save))
+            await asyncio.wait({self._saving}, timeout=_WRITE_S)
 
-    def remember(self) -> None:
+    def save(self) -> None:
         """Write down what was learnt, if it is new. A failure is logged, and the next round tries again."""
-        if not self._to_remember:
+        if not self._needs_save:
             return
-        self._to_remember = False  # first, because the loop may learn more during the write
-        seen = {lun: sorted(nodes) for lun, nodes in dict(self._devices.other_nodes.seen()).items()}
+        self._needs_save = False  # first, because the loop may learn more during the write
+        seen = {lun: sorted(nodes) for lun, nodes in dict(self._devices.other_nodes.nodes_by_lun()).items()}
         try:
             atomic_file.write(self._cache, json.dumps(seen) + "\n")
         except OSError as error:
-            self._to_remember = True
+            self._needs_save = True
             log.error("the next enforcerd will not know which LUNs other nodes see: %s", error)
 
-    async def recall(self) -> None:
-        """See :func:`recall`. The file may appear late: /var can be mounted after the daemon has begun."""
-        await recall(self._devices, self._cache)
+    async def load(self) -> None:
+        """Call :func:`load_seen_luns`.
+
+        The file may appear late: /var can be mounted after the daemon has started.
+        """
+        await load_seen_luns(self._devices, self._cache)
 
 
-async def recall(devices: Devices, cache: Path) -> None:
-    """What other nodes saw when the store was last read. Without it every LUN may be somebody else's."""
+async def load_seen_luns(devices: Devices, cache: Path) -> None:
+    """Load which LUNs the other nodes saw when the store was last read.
+
+    Without that, every LUN may be another node's.
+    """
     try:
         body = json.loads(await asyncio.to_thread(cache.read_text))
         await devices.classifier.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
@@ -340,38 +366,38 @@ async def recall(devices: Devices, cache: Path) -> None:
         log.error("%s cannot be read (%s); LUNs without a rule are guarded until the store answers", cache, error)
 
 
-def _others(
+def _other_names_and_seen(
     here: str,
-    mine: Published,
+    mine: PublishedFacts,
     records: Iterable[NodeRecord],
     held: Collection[HeldLease],
-    assumed: Mapping[str, Published],
+    assumed: Mapping[str, PublishedFacts],
 ) -> tuple[OtherNames, dict[str, frozenset[str]]]:
-    """What other nodes call the disks, and which of them see each LUN."""
+    """Return the other nodes' names for the disks, and which nodes see each LUN."""
     neighbours = _neighbours(records, held, assumed)
-    odd = list(compared(here, mine.disks, neighbours))
+    odd = list(find_mismatches(here, mine.disks, neighbours))
     others = OtherNames(
         neighbours,
         frozenset(each.lease.resource.lun for each in held),
-        {lun: said for lun, said, two in odd if two},
-        tuple(said for _, said, _ in odd),
-        tuple((lun, said) for lun, said, _ in odd),
+        {lun: message for lun, message, two in odd if two},
+        tuple(message for _, message, _ in odd),
+        tuple((lun, message) for lun, message, _ in odd),
     )
     return others, _seen(neighbours)
 
 
 def _neighbours(
-    records: Iterable[NodeRecord], held: Iterable[HeldLease], assumed: Mapping[str, Published]
+    records: Iterable[NodeRecord], held: Iterable[HeldLease], assumed: Mapping[str, PublishedFacts]
 ) -> tuple[Neighbour, ...]:
-    """One for each node that has published anything, whichever of its sessions it was."""
+    """Return a neighbour for each node that has published anything, in any of its sessions."""
     holding = {each.lease.holder.node for each in held if each.liveness not in TAKEN_OVER}
     active = holding | {record.holder.node for record in records if record.live}
-    told = {
+    newest = {
         record.holder.node: record
         for record in sorted(records, key=lambda record: record.live)  # what a live session says is newer
         if record.luns or record.policy_digest
     }
-    published = {**assumed, **{node: read(record.luns) for node, record in told.items()}}
+    published = {**assumed, **{node: read(record.luns) for node, record in newest.items()}}
     return tuple(Neighbour(node, published[node], node in active) for node in sorted(published))
 
 

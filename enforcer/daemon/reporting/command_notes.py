@@ -21,20 +21,20 @@ def wait_for_command(run_dir: Path) -> None:
     lock = run_dir / inbox.LOCK
     with contextlib.suppress(OSError):
         if lock.exists():
-            with file_lock.held(lock, inbox.LOCK_S):
+            with file_lock.locked(lock, inbox.LOCK_S):
                 pass
 
 
 class CommandNotes:
     def __init__(self, log_dir: Path, audit: AuditLog) -> None:
         self._log_dir, self._audit = log_dir, audit
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def take(self, _request: Mapping[str, object] | None = None) -> dict[str, object]:
+    async def import_notes(self, _request: Mapping[str, object] | None = None) -> dict[str, object]:
         """Empty the inbox."""
-        async with self._turn:
+        async with self._lock:
             try:
-                await asyncio.to_thread(inbox.empty, self._log_dir, self._audit.submit)
+                await asyncio.to_thread(inbox.drain, self._log_dir, self._audit.submit)
             except OSError as error:
                 log.error("cannot add the notes of commands to the audit log: %s", error)
         return {}

@@ -13,7 +13,7 @@ import re
 from functools import partial
 from pathlib import Path
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import event_id
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.late_writes import LateWrites
@@ -36,32 +36,32 @@ class EventNumbers:
 
     def __init__(self, run_dir: Path, log_dir: Path, boot_id: str) -> None:
         self._file = run_dir / _FILE
-        self._most = used_numbers(run_dir)
+        self._limit = used_numbers(run_dir)
         self._late = LateWrites()
         start = re.escape(event_id(boot_id, 0).removesuffix("0").encode())
         logged = re.findall(rb'"id":"%b(\d{1,17})"' % start, _tail(log_dir))  # older versions keep no such file
         self.use(max(map(int, logged), default=0))
 
     def use(self, number: int) -> None:
-        if number > self._most:
-            self._most = (number // _BLOCK + 1) * _BLOCK
+        if number > self._limit:
+            self._limit = (number // _BLOCK + 1) * _BLOCK
             with contextlib.suppress(OSError):
-                self._late.attempt(self._file, partial(atomic_file.write, self._file, f"{self._most}\n"))
+                self._late.attempt(self._file, partial(atomic_file.write, self._file, f"{self._limit}\n"))
 
 
-def last_record(log_dir: Path) -> str:
+def last_record_time(log_dir: Path) -> str:
     """Return the time of the last record that proves a running daemon, or ""."""
-    records = filter(None, map(Record.parse, reversed(_tail(log_dir).splitlines())))
+    records = filter(None, map(AuditRecord.parse, reversed(_tail(log_dir).splitlines())))
     return next((each.time for each in records if "user" not in each.raw), "")
 
 
 def _tail(log_dir: Path) -> bytes:
     for name in ("audit.jsonl", "audit.jsonl.1"):
-        with contextlib.suppress(OSError), io.FileIO(log_dir / name, opener=_without_waiting) as file:
+        with contextlib.suppress(OSError), io.FileIO(log_dir / name, opener=_open_nonblocking) as file:
             if size := os.fstat(file.fileno()).st_size:
                 return os.pread(file.fileno(), _TAIL_BYTES, max(0, size - _TAIL_BYTES))
     return b""
 
 
-def _without_waiting(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_NOCTTY)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Keeps the findings of a look that is repeated, and logs each of them once."""
+"""Keep the findings of a repeated check, and log each of them once."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ from enforcer.util.escape import for_terminal
 log = logging.getLogger(__name__)
 
 
-class LookResults:
-    """``subject`` says what is checked. A look that has failed gives a finding with ``code``."""
+class CheckResults:
+    """The findings of a repeated check.
+
+    ``subject`` names what is checked. A failed check gives a finding with ``code``.
+    """
 
     def __init__(self, code: str, subject: str) -> None:
         self._failure = finding(code, "", f"cannot check {subject}", "journalctl -u enforcerd has the cause")

@@ -12,7 +12,7 @@ from enforcer.model.intent import Effect, Verdict
 BOUNDS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.0, 10.0, 30.0)
 
 
-class Tally:
+class VerdictTally:
     """One histogram for each stage."""
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class Tally:
         self._sums_ns = Counter[str]()
 
     def count(self, verdict: Verdict) -> None:
-        """One that goes into the audit log."""
+        """Count a verdict that goes into the audit log."""
         self._effects[str(verdict.effect)] += 1
         stages = verdict.stages_ns
         for stage, ns in ({"total": sum(stages.values())} | stages).items() if stages else ():
@@ -29,7 +29,7 @@ class Tally:
             self._sums_ns[stage] += ns
 
     def status(self) -> dict[str, object]:
-        """For the verb ``status``. ``within``: seconds -> how many took no longer."""
+        """Return the counts for ``status``. ``within`` maps seconds to the number that took no longer."""
         bounds = (*map(str, BOUNDS_S), "+Inf")
         latency = {
             stage: {"within": dict(zip(bounds, accumulate(counts), strict=True)), "sum_ns": self._sums_ns[stage]}

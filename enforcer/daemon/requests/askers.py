@@ -3,26 +3,29 @@
 
 from __future__ import annotations
 
-from enforcer.cluster.view import Stance
-from enforcer.daemon.checks.mark_exemptions import Asker
+from enforcer.cluster.view import OpinionKind
+from enforcer.daemon.checks.mark_exemptions import MarkCaller
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import Request
 from enforcer.model.disks.resource import Device, UseKind
 from enforcer.storage.guests.qemu import is_qemu
 
 # Only root installs programs there. RHEL has /usr/libexec/qemu-kvm.
-_PLACES = frozenset({"/usr/bin", "/usr/libexec", "/usr/local/bin"})
+_TRUSTED_DIRS = frozenset({"/usr/bin", "/usr/libexec", "/usr/local/bin"})
 
 
-def asker_of(request: Request, device: Device) -> Asker:
+def caller_facts_of(request: Request, device: Device) -> MarkCaller:
     """Describe the caller, after the cluster manager has been asked."""
     opinion = request.opinion
-    return Asker(opinion.stance is Stance.VOUCHES, opinion.members, device if _is_hosts_qemu(request) else None)
+    return MarkCaller(opinion.kind is OpinionKind.VOUCHES, opinion.members, device if _is_hosts_qemu(request) else None)
 
 
 def _is_hosts_qemu(request: Request) -> bool:
-    """Any process can call itself QEMU, and a container can put any file at QEMU's path."""
+    """Return True if the caller is the host's own QEMU, and opens a disk for writing.
+
+    Any process can call itself QEMU, and a container can put any file at QEMU's path.
+    """
     program = request.caller.exe
-    place, _, name = program.rpartition("/")
-    is_named = request.kind is UseKind.WRITE_OPEN and place in _PLACES and is_qemu(name)
-    return is_named and callers.runs(request.entry.tid, program)
+    directory, _, name = program.rpartition("/")
+    is_named = request.kind is UseKind.WRITE_OPEN and directory in _TRUSTED_DIRS and is_qemu(name)
+    return is_named and callers.runs_program(request.entry.tid, program)

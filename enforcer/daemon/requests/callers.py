@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Who asks: what /proc tells of a task that waits in the kernel, read before its verdict while it is certain to be
-the same task. Every string is a foreign one and is escaped here, once.
+"""Reads from /proc the facts about a task that waits in the kernel.
+
+They are read before its verdict, while it is certain to be the same task. Every string is untrusted, and is escaped
+here, once.
 """
 
 from __future__ import annotations
@@ -46,12 +48,15 @@ _UNIT = re.compile(r"([^/]+\.(?:service|scope|socket|mount|slice))(?:/|$)")
 
 
 def syscall_name(number: int) -> str:
-    """Name of an x86-64 system call that can lead to a gate, or its number; empty if the task is in none."""
+    """Return the name of an x86-64 system call that can lead to a gate, or else its number.
+
+    It is empty if the task is in no system call.
+    """
     return SYSCALLS.get(number, f"syscall {number}" if number >= 0 else "")
 
 
 def use_kind(op: int, syscall_nr: int) -> UseKind:
-    """What the caller is about, from the gate that asked and the system call it is in."""
+    """Return the kind of use, from the gate that asked and the caller's system call."""
     return _use_kind(op, syscall_nr)
 
 
@@ -76,14 +81,14 @@ def _cgroup(pid: int) -> str:
 
 
 def unit_of(cgroup: str) -> str:
-    """The innermost systemd unit in a cgroup path."""
+    """Return the innermost systemd unit in a cgroup path."""
     found = _UNIT.findall(cgroup)
     units = [unit for unit in found if not unit.endswith(".slice")]
     return units[-1] if units else (found[-1] if found else "")
 
 
-def describe(tid: int, tgid: int, uid: int, comm: bytes, *, mount_ns: int, syscall_nr: int) -> Caller:
-    """Everything about a caller that is still there; what cannot be read stays empty.
+def read_caller(tid: int, tgid: int, uid: int, comm: bytes, *, mount_ns: int, syscall_nr: int) -> Caller:
+    """Read the facts about a caller that still exists. What cannot be read stays empty.
 
     The caller waits meanwhile, so nothing here makes a Path: that takes longer than what is read.
     """
@@ -105,8 +110,8 @@ def describe(tid: int, tgid: int, uid: int, comm: bytes, *, mount_ns: int, sysca
     )
 
 
-def runs(tid: int, program: str, *, proc: Path = _PROC, host: Path = Path("/")) -> bool:
-    """True if a task runs this program of the host, with the host's libraries.
+def runs_program(tid: int, program: str, *, proc: Path = _PROC, host: Path = Path("/")) -> bool:
+    """Return True if a task runs this program of the host, with the host's libraries.
 
     ``exe`` in /proc names a path in the caller's own mount namespace, where a container can put any file. So device and
     inode are compared, and those of the root directory too: below another one the libraries are a container's.
@@ -119,7 +124,10 @@ def runs(tid: int, program: str, *, proc: Path = _PROC, host: Path = Path("/")) 
 
 
 def may_mount(tid: int, proc: Path = _PROC) -> bool:
-    """True if a task may mount a disk: CAP_SYS_ADMIN in the initial user namespace (mount_capable, fs/super.c)."""
+    """Return True if a task may mount a disk.
+
+    That takes CAP_SYS_ADMIN in the initial user namespace (mount_capable, fs/super.c).
+    """
     try:
         status = (proc / str(tid) / "status").read_bytes()
         same_users = os.path.samestat((proc / str(tid) / "ns/user").stat(), Path("/proc/self/ns/user").stat())
@@ -128,24 +136,29 @@ def may_mount(tid: int, proc: Path = _PROC) -> bool:
     return same_users and bool(int(process.status_field(status, b"CapEff") or b"0", 16) & 1 << _CAP_SYS_ADMIN)
 
 
-def variable(tid: int, name: str, proc: Path = _PROC) -> str:
-    """What ``name`` is in the environment with which a task's program began, or ""."""
+def read_env(tid: int, name: str, proc: Path = _PROC) -> str:
+    """Return the value of ``name`` in the environment with which a task's program began, or ""."""
     try:
         environment = (proc / str(tid) / "environ").read_bytes()
     except OSError:
         return ""
-    begin = os.fsencode(name) + b"="
-    return next((from_bytes(entry[len(begin) :]) for entry in environment.split(b"\0") if entry.startswith(begin)), "")
+    prefix = os.fsencode(name) + b"="
+    return next(
+        (from_bytes(entry[len(prefix) :]) for entry in environment.split(b"\0") if entry.startswith(prefix)), ""
+    )
 
 
-def works_for_a_step(unit: str, tid: int) -> bool:
-    """True for a program that the daemon has started for a rule, or a child of it: it must not wait for itself."""
-    return unit.startswith(SCOPE) or bool(variable(tid, PREPARING))
+def is_preparation_process(unit: str, tid: int) -> bool:
+    """Return True for a program that the daemon has started for a rule, or a child of it.
+
+    Such a program must not wait for itself.
+    """
+    return unit.startswith(SCOPE) or bool(read_env(tid, PREPARING))
 
 
-def alive(tid: int, began: int | None) -> bool:
-    """True if the task is still the one that started ``began`` ticks after boot."""
+def is_alive(tid: int, started: int | None) -> bool:
+    """Return True if the task is still the one that began ``started`` ticks after boot."""
     try:
-        return start_ticks(tid) == began
+        return start_ticks(tid) == started
     except (OSError, ValueError):
         return False

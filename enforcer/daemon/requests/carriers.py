@@ -19,59 +19,65 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import names
 
 
-class Carries(Enum):
-    """The answer."""
+class CarrierStatus(Enum):
+    """The result of the check whether a table is that of a carrier."""
 
     NO = "the table is a use of the devices below"
     YES = "the table needs no lease"
     UNDER_LEASE = "the table would let a use write again that has no lease"
 
 
-class Carriers:
-    """Knows them by the uuids of their makers."""
+class CarrierCheck:
+    """Recognises carriers by the uuids that multipath and kpartx give them."""
 
     def __init__(self, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
         self._devices, self._leases, self._disks = devices, leases, disks
 
-    async def judge(self, table: dmtable.DmTable, mapped: Device | None, below: Sequence[Device]) -> Carries:
-        """``mapped``: the map that gets the table, None before its first one."""
+    async def judge(self, table: dmtable.DmTable, mapped: Device | None, below: Sequence[Device]) -> CarrierStatus:
+        """Decide whether a table is that of a carrier.
+
+        ``mapped``: the map that gets the table, None before its first one.
+        """
         try:
             uuid = table.uuid or await asyncio.to_thread(dmtable.uuid_of, self._disks, table)
         except OSError:
-            return Carries.NO  # no such map: the kernel refuses the load itself
+            return CarrierStatus.NO  # no such map: the kernel refuses the load itself
         kinds, part = {target.type for target in table.targets}, names.kpartx_part(uuid)
         if kinds == {"multipath"} and names.is_multipath(uuid):
-            return await self._takes_paths(mapped, below)
+            return await self._judge_multipath(mapped, below)
         on_map = part is not None and names.is_multipath(part[1]) and all(map(_is_map, below))
-        return Carries.YES if kinds == {"linear"} and on_map else Carries.NO
+        return CarrierStatus.YES if kinds == {"linear"} and on_map else CarrierStatus.NO
 
-    async def _takes_paths(self, mapped: Device | None, paths: Sequence[Device]) -> Carries:
-        """All paths must lead to one LUN, and to that of the map: open files must not come to lie elsewhere."""
+    async def _judge_multipath(self, mapped: Device | None, paths: Sequence[Device]) -> CarrierStatus:
+        """Check that all paths lead to one LUN, and to that of the map.
+
+        Open files must not end up on another LUN.
+        """
         if mapped is not None and mapped.resources != paths[0].resources:
-            (mapped,) = await self._devices.scanner.find([mapped.dev])  # a rescan renames without an event
+            (mapped,) = await self._devices.scanner.scan_for_use([mapped.dev])  # a rescan renames without an event
         if len({path.resources for path in paths}) > 1:
-            paths = await self._devices.scanner.find([path.dev for path in paths])
+            paths = await self._devices.scanner.scan_for_use([path.dev for path in paths])
         resources = paths[0].resources
         if not resources or any(path.resources != resources for path in paths):
-            return Carries.NO
+            return CarrierStatus.NO
         if mapped is None:
-            return Carries.YES
+            return CarrierStatus.YES
         if mapped.resources not in ((), resources):
-            return Carries.NO
+            return CarrierStatus.NO
         used = [device for device in (mapped, *self._devices.catalogue.above(mapped.dev)) if self._needs_lease(device)]
         if mapped.resources:  # the same LUN, so a reader needs no lease: it stays read-only under any table
             used = [each for each in used if each.dev not in self._leases.readers]
-            leased = all(self._leases.covered(each) or self._devices.table.of_metadata(each) for each in used)
+            leased = all(self._leases.is_covered(each) or self._devices.table.metadata_leases(each) for each in used)
         else:
-            leased = all(self._inherited(resources[0], each) for each in used)
-        return Carries.YES if leased else Carries.UNDER_LEASE
+            leased = all(self._has_inherited_lease(resources[0], each) for each in used)
+        return CarrierStatus.YES if leased else CarrierStatus.UNDER_LEASE
 
-    def _inherited(self, lun: ResourceId, device: Device) -> bool:
-        """Tell whether the daemon before has left the lease of the LUN, or of the partition that the device lies on."""
+    def _has_inherited_lease(self, lun: ResourceId, device: Device) -> bool:
+        """Return True if the previous daemon left the lease of the LUN, or of the device's partition."""
         uuids = (self._disks.root / f"sys/dev/block/{dev}/dm/uuid" for dev in (device.dev, *device.below))
         pieces = filter(None, (names.kpartx_part(sysfs.read_text(uuid) or "") for uuid in uuids))
         parts = [ResourceId(lun.lun, (f"p{number}",)) for number, of in pieces if names.is_multipath(of)]
-        return any(map(self._leases.inherited, (lun, *parts)))
+        return any(map(self._leases.is_inherited, (lun, *parts)))
 
     def _needs_lease(self, device: Device) -> bool:
         known = self._devices.known.get(device.dev)
@@ -80,5 +86,5 @@ class Carriers:
 
 
 def _is_map(device: Device) -> bool:
-    """A path is a carrier too. A map may have lost all of its paths."""
+    """Return True for a multipath map, even one that has lost all paths. A path is a carrier too."""
     return device.carrier and device.name.startswith("dm-")

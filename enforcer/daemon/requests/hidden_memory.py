@@ -15,8 +15,11 @@ from enforcer.model.intent import Effect, Source, Verdict
 _OTHER_REMEDY = "let enforcerd read it: it needs CAP_SYS_PTRACE, and the consent of SELinux or AppArmor"
 
 
-def left_to_kernel(what: str, root: Path) -> Verdict:
-    """Say who keeps the daemon from reading ``what``, such as "the device-mapper table"."""
-    who, remedy = (yama.SETTING, yama.REMEDY) if yama.hides_memory(root) else ("the kernel", _OTHER_REMEDY)
-    reason = f"{who} does not let enforcerd read {what} in the caller's memory"
+def left_to_kernel(subject: str, root: Path) -> Verdict:
+    """Return the verdict that leaves a request to the kernel, because ``subject`` cannot be read.
+
+    It names what forbids the read. An example of ``subject`` is "the device-mapper table".
+    """
+    blocker, remedy = (yama.SETTING, yama.REMEDY) if yama.hides_memory(root) else ("the kernel", _OTHER_REMEDY)
+    reason = f"{blocker} does not let enforcerd read {subject} in the caller's memory"
     return Verdict(Effect.PERMIT, 0, Source.GUARD, reason, remedy=remedy, final=False, left_to_kernel=True)

@@ -11,23 +11,23 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from enforcer.daemon.requests.early_reads import EarlyReads
+from enforcer.daemon.requests.early_reads import BtrfsEarlyReads
 from enforcer.daemon.requests.request import GO_ON, Request, Stage
 from enforcer.daemon.requests.stages import self_test
-from enforcer.daemon.requests.stages.agreement import Agreement
-from enforcer.daemon.requests.stages.compared_disks import ComparedDisks
-from enforcer.daemon.requests.stages.lease_mode import LeaseMode
+from enforcer.daemon.requests.stages.agreement import AgreementStage
+from enforcer.daemon.requests.stages.compared_disks import ComparedDiskStage
+from enforcer.daemon.requests.stages.lease_mode import LeaseModeStage
 from enforcer.daemon.requests.stages.partition_stage import PartitionStage
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.daemon.requests.stages.reader_stage import ReaderStage
-from enforcer.daemon.requests.stages.resolver import Resolver
+from enforcer.daemon.requests.stages.resolver import DeviceResolver
 from enforcer.model.intent import Effect, Verdict
 from enforcer.util.replace import replace
 
-_MOST_COPIES = 3  # that one caller waits for, one after the other
+_MAX_COPIES = 3  # that one caller waits for, one after the other
 
 
-async def _go_on(_request: Request) -> None:
+async def _no_op_stage(_request: Request) -> None:
     return GO_ON
 
 
@@ -59,7 +59,8 @@ class PodStages:
     probe: Stage
 
 
-NO_PODS = PodStages(_go_on, _go_on, _no_replay, _go_on, _go_on, _go_on)  # for a node outside Kubernetes
+# For a node outside Kubernetes.
+NO_PODS = PodStages(_no_op_stage, _no_op_stage, _no_replay, _no_op_stage, _no_op_stage, _no_op_stage)
 
 
 class Judge:
@@ -67,39 +68,39 @@ class Judge:
 
     def __init__(
         self,
-        resolver: Resolver,
+        resolver: DeviceResolver,
         partitions: PartitionStage,
         policy: PolicyStage,
-        lease_mode: LeaseMode,
-        agreement: Agreement,
+        lease_mode: LeaseModeStage,
+        agreement: AgreementStage,
         volumes: VolumeStages,
         readers: ReaderStage,
         *,
         new_disks: Stage,
         namespaces: Stage,
-        compared_disks: ComparedDisks,
+        compared_disks: ComparedDiskStage,
         paths: Stage,
         cut_maps: Stage,
         pods: PodStages,
         pools: Stage,
         dead_maps: Stage,
-        early: EarlyReads,
+        early_reads: BtrfsEarlyReads,
         under_lease: Stage,
         luks: Stage,
         outdated: Stage,
     ) -> None:
         self._resolver = resolver
-        self._early = early
+        self._early_reads = early_reads
         self._outdated = outdated
         self._compared_disks = compared_disks
         self._with_reloads = volumes.reload
 
         async def lease(request: Request) -> Verdict:
-            return await volumes.use(request) or await agreement.reach(request)
+            return await volumes.use(request) or await agreement.decide(request)
 
         async def find_again(request: Request) -> Verdict | None:
-            request.forget_found()
-            return await resolver.find(request) or await volumes.recognise(request) or await pods.recognise(request)
+            request.reset_resolved()
+            return await resolver.resolve(request) or await volumes.recognise(request) or await pods.recognise(request)
 
         # The keys are those of the record's latency_us. The words name a stage's step, with {} for the device.
         stages: dict[str, tuple[tuple[Stage, str], ...]] = {
@@ -109,9 +110,9 @@ class Judge:
                 # Is it a raw command that names another namespace?
                 (namespaces, "the id of {}"),
                 # Have readers gone?
-                (readers.settle, "the readers that have gone"),
+                (readers.forget_gone_readers, "the readers that have gone"),
                 # Which devices does it touch?
-                (resolver.find, "the identity of {}"),
+                (resolver.resolve, "the identity of {}"),
                 # Is it a table for a map that the revoker has cut?
                 (cut_maps, "the check for a cut map"),
                 # Or for one in use whose lease has gone with its disks?
@@ -147,13 +148,13 @@ class Judge:
             ),
             "store": (
                 # Has btrfs read its members already? The permit is checked against that
-                (early.note, "the members that btrfs has opened"),
+                (early_reads.record, "the members that btrfs has opened"),
                 # Is that table what the group says, and is the volume in use?
                 (volumes.load, "the check of a volume's table on {}"),
                 # Is it LVM that changes a group?
                 (volumes.change, "the volume group on {}"),
                 # Does the store have a name for it, and is it in use on one node at most?
-                (agreement.possible, "the names of {} in the lease store"),
+                (agreement.check_leasable, "the names of {} in the lease store"),
                 # Does it only unlock a disk that may hold a cluster filesystem?
                 (luks, "the mapping of {}"),
                 # Does it need the lease of an md array or a pool too?
@@ -173,47 +174,50 @@ class Judge:
                 # Is it the use of a volume, or a guest that moves here?
                 (volumes.use, "the users of {}"),
                 # Does the cluster manager object, and does the store grant the lease?
-                (agreement.reach, "the lease of {}"),
+                (agreement.decide, "the lease of {}"),
             ),
         }
-        self._stages = {key: [each for each in group if each[0] is not _go_on] for key, group in stages.items()}
+        self._stages = {key: [each for each in group if each[0] is not _no_op_stage] for key, group in stages.items()}
 
     async def judge(self, request: Request) -> Verdict:
-        """Ask one stage after the other. Raises what a stage raises; ``answer_in_time.py`` has an answer for that."""
+        """Run the stages in order, and return the verdict.
+
+        Raises what a stage raises; ``deadline_judge.py`` has an answer for that.
+        """
         verdict = None
         try:
-            verdict = await self._last_verdict(request)
+            verdict = await self._judge_with_restarts(request)
             return verdict
         finally:
             # Without a verdict, the kernel decides.
-            if request.found.reload is not None and (verdict is None or verdict.effect is not Effect.REFUSE):
-                self._resolver.let_load(request)
+            if request.resolved.reload is not None and (verdict is None or verdict.effect is not Effect.REFUSE):
+                self._resolver.prepare_table_load(request)
 
-    async def _last_verdict(self, request: Request) -> Verdict:
-        """Begin anew if a disk that was refused or leased turns out to be only a copy of another node's."""
-        for _ in range(_MOST_COPIES):
-            verdict = await self._with_reloads(self._first_verdict, request)
+    async def _judge_with_restarts(self, request: Request) -> Verdict:
+        """Run the stages, and restart if a refused or leased disk is only a copy of another node's."""
+        for _ in range(_MAX_COPIES):
+            verdict = await self._with_reloads(self._run_stages, request)
             if verdict.effect is Effect.REFUSE:
-                if refusal := await self._compared_disks.unless_copy(request, verdict):
+                if refusal := await self._compared_disks.recheck_refusal(request, verdict):
                     return refusal
             elif not (verdict.token and self._compared_disks.has_lost_name(request)):
                 return verdict
-            request.forget_found()
-        return await self._with_reloads(self._first_verdict, request)
+            request.reset_resolved()
+        return await self._with_reloads(self._run_stages, request)
 
-    async def _first_verdict(self, request: Request) -> Verdict:
+    async def _run_stages(self, request: Request) -> Verdict:
         steps = request.steps
         task = asyncio.current_task()
         for key, stages in self._stages.items():
             request.time_as(key)
-            for stage, words in stages:
+            for stage, step_name in stages:
                 if steps is not None:
-                    steps.begin(task, (words, request.found.dev))
+                    steps.begin(task, (step_name, request.resolved.dev))
                 if (verdict := await stage(request)) is not None:
                     if verdict.token:  # a refusal on the way may have shown the other node's lease
                         verdict = await self._outdated(request) or verdict
-                    if request.found.fstype == "btrfs":
-                        verdict = await self._early.check(request, verdict)
-                    carrier = verdict.carrier or request.found.no_use or request.volume is not None
+                    if request.resolved.fstype == "btrfs":
+                        verdict = await self._early_reads.check(request, verdict)
+                    carrier = verdict.carrier or request.resolved.no_use or request.volume is not None
                     return replace(verdict, stages_ns=request.stages_ns(), carrier=carrier)
         raise AssertionError("the last stage always comes to a verdict")

@@ -3,13 +3,16 @@
 
 from __future__ import annotations
 
-from enforcer.daemon.requests.request import Entry
+from enforcer.daemon.requests.request import AskEntry
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 
 
-def read_options(entry: Entry, tables: Tables) -> bytes | None:
-    """The options, separated by commas; None if they are too many or too long. Some ``device=`` may be missing."""
+def read_options(entry: AskEntry, tables: Tables) -> bytes | None:
+    """Return the options, separated by commas; None if they are too many or too long.
+
+    Some ``device=`` may be missing.
+    """
     if abi.AskFlag.OPTIONS_CUT in entry.flags:
         return None
     if not entry.has_context:

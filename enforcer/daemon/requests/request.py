@@ -17,16 +17,16 @@ from typing import Final
 
 from enforcer.cluster.view import Opinion
 from enforcer.daemon.checks.grant_reads import GrantReads
-from enforcer.daemon.devices.guard.reloads import Reload
-from enforcer.daemon.devices.guard.volume_loads import Load
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.daemon.devices.guard.reloads import TableReload
+from enforcer.daemon.devices.guard.volume_loads import VolumeLoad
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.requests import callers
 from enforcer.kernel import abi
 from enforcer.model.disks.pools import Pool
 from enforcer.model.disks.resource import Device, DevNum, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import Denied
-from enforcer.model.steps import Step, Steps
+from enforcer.model.steps import RequestSteps, Step
 from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
@@ -36,16 +36,16 @@ from enforcer.util.escape import from_bytes
 
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
 _SLOW_NS = 1_000_000_000  # the record of a quicker request names no step
-_TOLD = sum(abi.AskFlag) - abi.AskFlag.DENIED
+_COPIED_FLAGS = sum(abi.AskFlag) - abi.AskFlag.DENIED
 # A reader's permit is none for a writer, and one under a lease is none when that has gone.
-_OF_THE_CALL = abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE | abi.AskFlag.LEASED
-Objection = Callable[[], Awaitable[Denied | None]]
+_KEY_FLAGS = abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE | abi.AskFlag.LEASED
+WritersCheck = Callable[[], Awaitable[Denied | None]]
 MapCheck = Callable[[tuple[Device, ...], GrantReads], Awaitable[Denied | None]]
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
-class Entry:
-    """What the kernel's table ``asks`` says of a request, copied."""
+class AskEntry:
+    """A copy of a request's entry in the kernel's table ``asks``."""
 
     op: abi.Op
     number: int
@@ -67,7 +67,7 @@ class Entry:
     options: bytes = b""
 
     @classmethod
-    def of(cls, raw: abi.Ask) -> Entry:
+    def from_kernel(cls, raw: abi.Ask) -> AskEntry:
         """Copy one element of the table. Raises ValueError for an op that this version does not know."""
         return cls(
             abi.Op(raw.op),
@@ -82,7 +82,7 @@ class Entry:
             raw.cmd,
             raw.syscall_nr,
             raw.mount_ns,
-            abi.AskFlag(raw.flags & _TOLD),
+            abi.AskFlag(raw.flags & _COPIED_FLAGS),
             abi.c_text(raw.comm),
             abi.c_text(raw.fstype),
             abi.c_text(raw.source),
@@ -97,7 +97,7 @@ class Entry:
 
     @property
     def key(self) -> tuple[object, ...]:
-        """Equal for a system call and for the same call restarted after a signal."""
+        """A key that is equal for a system call and for its restart after a signal."""
         return (
             self.tid,
             self.start_ns,
@@ -105,7 +105,7 @@ class Entry:
             self.dev,
             0 if self.op is abi.Op.SB_MOUNT else self.arg,  # a restarted mount(2) has a new context
             self.cmd,
-            self.flags & _OF_THE_CALL,
+            self.flags & _KEY_FLAGS,
             self.fstype,
             self.source,
             self.target,
@@ -114,8 +114,11 @@ class Entry:
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
-class Found:
-    """What a request touches. At first only what the kernel said; ``resolver.py`` finds the rest."""
+class ResolvedDevices:
+    """The devices that a request touches.
+
+    At first it has only what the kernel reported; ``resolver.py`` finds the rest.
+    """
 
     dev: DevNum | None
     fstype: str
@@ -124,87 +127,90 @@ class Found:
     others: tuple[Device, ...] = ()  # the other devices of its set
     problem: str = ""  # why a part of it could not be resolved
     carrier: bool = False  # a multipath map takes its paths: no lease, and no use
-    strays: str = ""  # why a piece of a multipath map must not get this table
+    misplaced_reason: str = ""  # why a piece of a multipath map must not get this table
     scratch: Effect | None = None  # it touches only a scratch device of the self-test, which has asked for this
     table: DmTable | None = None  # that is to be loaded
     paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
     no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
-    named: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
-    reload: Reload | None = None  # the table concerns an unguarded device
+    named_table: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
+    reload: TableReload | None = None  # the table concerns an unguarded device
     retired: frozenset[DevNum] = frozenset()  # of its set, those that have left the btrfs
 
 
 @dataclass(slots=True, eq=False)
 class Request:
-    """One request. Each stage reads what the stages before it have written, and writes its own line."""
+    """One request. Each stage reads the fields that earlier stages have set, and sets its own."""
 
-    entry: Entry
+    entry: AskEntry
     number: int  # names it in the audit log and to the kernel, however often its call is restarted
     asked_ns: int  # boot clock, at the first call
     caller: Caller
-    caller_began: int | None  # ticks after boot: tells a reused thread id apart
+    caller_start_ticks: int | None  # ticks after boot: tells a reused thread id apart
 
     # What the stages write, in their order.
     deadline_ns: int = field(default=0, init=False)  # boot clock
-    found: Found = field(init=False)
+    resolved: ResolvedDevices = field(init=False)
     check_maps: MapCheck | None = field(default=None, init=False)  # also objects to a map that a reload would change
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
     workload: Workload | None = field(default=None, init=False)  # its pods and their claim
     arguments: tuple[str, ...] = field(default=(), init=False, repr=False)  # its caller's, if they were read for that
     claim_late: bool = field(default=False, init=False)  # the API server has not told that in time
-    volume: Load | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
-    because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
+    volume: VolumeLoad | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
+    lease_reason: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
     judged: Judged | None = field(default=None, init=False)  # the same, for the record
-    joins: Pool | None = field(default=None, init=False)  # ZFS is about to add the device to it
+    joining_pool: Pool | None = field(default=None, init=False)  # ZFS is about to add the device to it
     part: int = field(default=0, init=False)  # counts the disks of one ioctl, which are judged side by side
-    waits: bool = field(default=True, init=False)  # for a lease, if its rule says so
+    may_wait: bool = field(default=True, init=False)  # for a lease, if its rule says so
     pools: frozenset[Pool] = field(default=frozenset(), init=False)  # whose leases it needs too
-    want: Want = field(init=False)  # in which mode it needs its lease
-    ask_writers: Objection | None = field(default=None, init=False)  # is called once it has a shared lease
+    terms: LeaseTerms = field(init=False)  # in which mode it needs its lease
+    check_writers: WritersCheck | None = field(default=None, init=False)  # is called once it has a shared lease
     for_process: bool = field(default=False, init=False)  # its permit stays until a stage has seen its process finish
     opinion: Opinion = field(init=False)  # of the cluster manager
-    waited_for: str = field(default="", init=False)  # the reason of the last refusal that was worth another try
+    wait_reason: str = field(default="", init=False)  # the reason of the last refusal that was worth another try
     holder_fenced: bool = field(default=False, init=False)  # who held the lease was fenced while the request waited
     verdict: Verdict | None = field(default=None, init=False)
     verdict_ns: int = field(default=0, init=False)  # boot clock
 
     # Where its time goes.
-    steps: Steps | None = field(default=None, init=False)  # None until it is judged
+    steps: RequestSteps | None = field(default=None, init=False)  # None until it is judged
     _stages: list[tuple[str, int]] = field(default_factory=list, init=False)  # each with the boot clock at its start
 
     # Its caller, who sleeps in a read from FUSE until the answer comes.
     read: int | None = field(default=None, init=False)  # number of that read, None while the caller handles a signal
-    asked_as: int = field(default=0, init=False)  # the number that the kernel has given to a restarted call
+    restart_number: int = field(default=0, init=False)  # the number that the kernel has given to a restarted call
     nonce: int = field(default=0, init=False)  # shows the kernel that the answer belongs to this read
-    left_ns: int | None = field(default=None, init=False)  # boot clock at which a signal took the caller away
-    noticed: object = field(default=None, init=False)  # what the recorder began to read while the caller waits
+    interrupted_ns: int | None = field(default=None, init=False)  # boot clock at which a signal took the caller away
+    prefetched: object = field(default=None, init=False)  # what the recorder began to read while the caller waits
     recorded: bool = field(default=False, init=False)
 
     def __post_init__(self) -> None:
-        self.forget_found()
+        self.reset_resolved()
 
     @classmethod
-    def of(cls, entry: Entry) -> Request:
-        """A new request, with what /proc tells of its caller."""
-        caller = callers.describe(
+    def from_entry(cls, entry: AskEntry) -> Request:
+        """Create a request, with the facts about its caller from /proc."""
+        caller = callers.read_caller(
             entry.tid, entry.tgid, entry.uid, entry.comm, mount_ns=entry.mount_ns, syscall_nr=entry.syscall_nr
         )
         return cls(entry, entry.number, entry.asked_ns, caller, entry.start_ns // _TICK_NS)
 
-    def forget_found(self) -> None:
-        """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""
-        self.found, self.because, self.holder_fenced = self._told(), "", False
+    def reset_resolved(self) -> None:
+        """Reset the request to what the kernel reported.
+
+        What the stages have found is not recorded unless they reach a verdict.
+        """
+        self.resolved, self.lease_reason, self.holder_fenced = self._unresolved(), "", False
         self.judged, self.volume, self.for_process = None, None, False
         self.workload, self.claim_late = None, False
         self.pools = frozenset()
-        self.ask_writers = None
+        self.check_writers = None
 
-    def begin_steps(self, name_of: Callable[[DevNum], str]) -> Steps:
-        """Count its time anew, from the kernel's question on."""
+    def start_steps(self, name_of: Callable[[DevNum], str]) -> RequestSteps:
+        """Restart the timing of its steps, from the kernel's question on."""
         self._stages.clear()
-        self.steps = Steps(self.number, self.entry.asked_ns, name_of)
+        self.steps = RequestSteps(self.number, self.entry.asked_ns, name_of)
         return self.steps
 
     def time_as(self, key: str) -> None:
@@ -221,40 +227,43 @@ class Request:
 
     @property
     def permit_number(self) -> int:
-        """Under this number, ``Leases`` keeps its permit. The refusal of one part must not end that of another."""
+        """The number under which ``Leases`` keeps its permit.
+
+        The refusal of one part must not end the permit of another.
+        """
         number = self.number + (self.part << 64)
         return -number if self.for_process else number
 
-    def _told(self) -> Found:
-        return Found(self.entry.dev, from_bytes(self.entry.fstype), from_bytes(self.entry.source))
+    def _unresolved(self) -> ResolvedDevices:
+        return ResolvedDevices(self.entry.dev, from_bytes(self.entry.fstype), from_bytes(self.entry.source))
 
     @property
     def kind(self) -> UseKind:
-        """What the caller is about."""
+        """The kind of use that the caller attempts."""
         return callers.use_kind(self.entry.op, self.entry.syscall_nr)
 
     @property
     def intent(self) -> Intent:
-        """The request in the words of policy rules and audit records."""
-        return self._intent(self.found)
+        """The request as policy rules and audit records see it."""
+        return self._intent(self.resolved)
 
     @property
-    def intent_as_told(self) -> Intent:
-        """The same, with nothing but what the kernel said."""
-        return self._intent(self._told())
+    def unresolved_intent(self) -> Intent:
+        """The intent with only what the kernel reported."""
+        return self._intent(self._unresolved())
 
-    def _intent(self, found: Found) -> Intent:
+    def _intent(self, resolved: ResolvedDevices) -> Intent:
         entry = self.entry
         return Intent(
             id=self.number,
             kind=self.kind,
             caller=self.caller,
-            fstype=found.fstype,
-            source=found.source,
+            fstype=resolved.fstype,
+            source=resolved.source,
             target=from_bytes(entry.target),
             read_only=abi.AskFlag.READ_ONLY in entry.flags,
-            dev=found.dev,
-            device=found.device,
+            dev=resolved.dev,
+            device=resolved.device,
             asked_ns=self.asked_ns,
             source_cut=abi.AskFlag.SOURCE_CUT in entry.flags,
             workload=self.workload,
@@ -262,11 +271,11 @@ class Request:
         )
 
     def permit(self, source: Source, reason: str) -> Verdict:
-        """A permit under the rule that decided."""
+        """Return a permit under the rule that decided."""
         return self._verdict(Effect.PERMIT, 0, source, reason)
 
     def refuse(self, source: Source, reason: str, remedy: str = "") -> Verdict:
-        """A refusal with the errno of the rule that decided. In its mode ``audit`` the refusal is only recorded."""
+        """Return a refusal with the errno of the rule that decided. In mode ``audit`` it is only recorded."""
         effect = Effect.WOULD_REFUSE if self.decision.mode is RuleMode.AUDIT else Effect.REFUSE
         return self._verdict(effect, self.decision.errno or errno.EBUSY, source, reason, remedy)
 
@@ -285,10 +294,10 @@ class Request:
             return verdict
         waited = self.steps.longest()
         reason = verdict.reason
-        told = verdict.blocking or verdict.source is Source.PREPARE
+        is_explained = verdict.blocking or verdict.source is Source.PREPARE
         if verdict.source is Source.DEADLINE:
             reason = f"{reason}: {waited}"
-        elif late and verdict.effect is not Effect.PERMIT and not told and not verdict.self_test:
+        elif late and verdict.effect is not Effect.PERMIT and not is_explained and not verdict.self_test:
             reason = f"{reason}; {waited}"
         return replace(verdict, reason=reason, waited=waited)
 
@@ -298,7 +307,7 @@ class Request:
             effect,
             error,
             source,
-            f"{reason} ({self.because})" if self.because else reason,
+            f"{reason} ({self.lease_reason})" if self.lease_reason else reason,
             rule=decision.rule,
             default=decision.default,
             generation=decision.generation,
@@ -309,13 +318,13 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class NotYet:
+class RetryableRefusal:
     """A refusal that may be over soon. If its rule lets the caller wait, the request is tried again."""
 
     verdict: Verdict
     at_once: bool = False  # what was in the way has just gone
     step: Step = ("the use that is in its way", None)  # names the wait for the next try
-    least_s: float = 0.0  # a caller whose rule has no ``wait`` is tried again for so long
+    min_wait_s: float = 0.0  # a caller whose rule has no ``wait`` is tried again for so long
 
 
 GO_ON: Final = None  # what a stage says if the next one has to decide

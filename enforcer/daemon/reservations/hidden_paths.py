@@ -17,7 +17,7 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from enforcer.daemon.reservations.lun_ports import LunPorts
-from enforcer.model.reservations.reservation import Kind, Report
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.settings.eviction import Eviction
 
 _NOTES = "hidden-paths"  # a folder of the run directory, with an empty file for each LUN
@@ -32,7 +32,7 @@ class Unreservable(StrEnum):
     )
 
 
-def noted_luns(run_dir: Path) -> list[str]:
+def luns_with_hidden_paths(run_dir: Path) -> list[str]:
     """List the LUNs on which this boot has found hidden paths."""
     try:
         return [unquote(note.name) for note in (run_dir / _NOTES).iterdir()]
@@ -41,22 +41,25 @@ def noted_luns(run_dir: Path) -> list[str]:
 
 
 class HiddenPaths:
-    """Those of one LUN. ``found`` lasts until a reboot or a passed trial, because a path may only be down."""
+    """Detects hidden paths of one LUN.
+
+    ``found`` lasts until a reboot or a passed trial, because a path may only be down.
+    """
 
     def __init__(self, ports: LunPorts, run_dir: Path) -> None:
         self._ports = ports
-        self._note = run_dir / _NOTES / quote(ports.lun, safe="")
-        self._several = run_dir / _SEVERAL / self._note.name
+        self._flag_file = run_dir / _NOTES / quote(ports.lun, safe="")
+        self._several_paths_file = run_dir / _SEVERAL / self._flag_file.name
         self.found = False
         with contextlib.suppress(OSError):
-            self.found = self._note.exists()
+            self.found = self._flag_file.exists()
 
     @property
     def possible(self) -> bool:
-        """Tell whether a hypervisor is the initiator, whatever the settings say about evictions."""
-        return self._ports.method(Eviction.AUTO).passed_through
+        """True if a hypervisor is the initiator, whatever the settings say about evictions."""
+        return self._ports.eviction_method(Eviction.AUTO).passed_through
 
-    def look(self, report: Report, key: int, *, new: bool = False) -> bool:
+    def check(self, report: ReservationReport, key: int, *, new: bool = False) -> bool:
         """Count the registrations of a key, and return ``found``. ``new``: all were made just now.
 
         An older key of a guest that has several disks for the LUN proves nothing: one of them may have been removed.
@@ -64,19 +67,19 @@ class HiddenPaths:
         paths = len(self._ports.paths())
         if new:
             with contextlib.suppress(OSError):
-                self._several.parent.mkdir(exist_ok=True)
-                self._several.touch() if paths > 1 else self._several.unlink()
+                self._several_paths_file.parent.mkdir(exist_ok=True)
+                self._several_paths_file.touch() if paths > 1 else self._several_paths_file.unlink()
         if self.found or report.listed.count(key) <= max(paths, 1):
             return self.found
-        has_one_disk = report.type != Kind.WERO and not self._ports.maps()
-        if (new or (has_one_disk and not self._several.exists())) and self.possible:
+        has_one_disk = report.type != ReservationType.WERO and not self._ports.maps()
+        if (new or (has_one_disk and not self._several_paths_file.exists())) and self.possible:
             self.found = True
             with contextlib.suppress(OSError):  # the next daemon finds it again, at its first registration
-                self._note.parent.mkdir(exist_ok=True)
-                self._note.touch()
+                self._flag_file.parent.mkdir(exist_ok=True)
+                self._flag_file.touch()
         return self.found
 
     def forget(self) -> None:
         self.found = False
         with contextlib.suppress(OSError):
-            self._note.unlink()
+            self._flag_file.unlink()

@@ -21,12 +21,12 @@ from enum import Enum, auto
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import HOST, Guarantee, Holder, Liveness
 from enforcer.model.outlasting import all_keys
-from enforcer.model.reservations.reservation import Kind, Report
-from enforcer.model.reservations.roster import Boot, Member, Role, Roster, boot_of
-from enforcer.storage.reservations.keys import is_key, key_of_node, same_node
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
+from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
+from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node
 from enforcer.stores.claims import fence_command, may_take_over
 
-PATIENCE = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
+MAX_WAITS = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
 IN_USE = "it was in use here before it was leased"
 WITHOUT = "uses it without a reservation"
 BY_HYPERVISOR = "hidden paths of a hypervisor"  # among a member's initiators: its key may come back after an eviction
@@ -34,11 +34,11 @@ DEPOSED = "this node was evicted from it, and a use from before has not ended"
 
 
 @dataclass(frozen=True, slots=True)
-class Goal:
+class JoinGoal:
     """The aim of one run. With ``leases``, this node becomes a writer. Otherwise it only evicts the ``victims``."""
 
-    me: Member  # idle, with a key that was never used; it enters the roster if this boot is no member
-    kind: Kind  # the type that this node's paths and leases need
+    me: RosterMember  # idle, with a key that was never used; it enters the roster if this boot is no member
+    kind: ReservationType  # the type that this node's paths and leases need
     leases: frozenset[tuple[ResourceId, int]] = frozenset()  # with their tokens
     alone: bool = False  # they are for the whole LUN, and exclusive
     victims: frozenset[Boot] = frozenset()
@@ -51,7 +51,7 @@ class Goal:
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class JoinProgress:
     """The steps that one run has done. The sets hold keys."""
 
     registered: int = 0  # the key
@@ -59,11 +59,11 @@ class Progress:
     preempted: frozenset[int] = frozenset()  # whatever the answer was
     aborted: frozenset[int] = frozenset()  # the storage has answered with success
     reset: frozenset[int] = frozenset()  # of barred members, gone from the storage before a reset that was answered
-    patience: int = PATIENCE
+    waits_left: int = MAX_WAITS
 
 
-class End(Enum):
-    """The end of a run."""
+class JoinOutcome(Enum):
+    """The outcome of a run."""
 
     DONE = auto()
     REFUSED = auto()
@@ -71,61 +71,68 @@ class End(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class JoinStep:
     """The commands to send next, in the order of the fields, unless the run ends."""
 
-    end: End | None = None
-    why: str = ""
+    end: JoinOutcome | None = None
+    reason: str = ""
     wait: bool = False
     register: bool = False
     reserve: bool = False
     preempt: tuple[int, ...] = ()
     convert: bool = False  # preempt its own key, which changes the type
     reset: frozenset[int] = frozenset()  # the LUN, for the members with these keys
-    kind: Kind = Kind.WE
+    kind: ReservationType = ReservationType.WE
     plain: frozenset[int] = frozenset()  # the keys in ``preempt`` that get no abort
     drain: bool = False  # reset the LUN at the end, for keys that no barred member has
 
 
-class BesideUnreserved(Step):
+class BesideUnreserved(JoinStep):
     """The end of a join while another node writes without a reservation. That cause comes and goes."""
 
 
-def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Progress:
-    """The progress after a step under ``key``. ``aborted``: the aborts that were answered with success.
+def progress_after(progress: JoinProgress, step: JoinStep, key: int, aborted: Iterable[int]) -> JoinProgress:
+    """Return the progress after a step under ``key``. ``aborted`` lists the aborts that succeeded.
 
     A step that registers or reserves voids all earlier proofs: the storage may have forgotten, and taken new writes.
     """
     if step.register or step.reserve:
         progress = replace(progress, aborted=frozenset(), reset=frozenset())
-    return Progress(
+    return JoinProgress(
         0 if step.convert else key if step.register else progress.registered,  # a conversion unregisters other paths
         progress.reserved or step.reserve,
         progress.preempted.union(step.preempt),
         progress.aborted.union(aborted),
         progress.reset | step.reset,
-        progress.patience - 1 if step.wait else 0,
+        progress.waits_left - 1 if step.wait else 0,
     )
 
 
-def unbarred(roster: Roster, step: Step) -> Roster:
-    """The roster after a step that has failed before it sent an abort. Whom only that step has counted writes on."""
+def unbarred(roster: Roster, step: JoinStep) -> Roster:
+    """Return the roster after a step that failed before it sent an abort.
+
+    A member that only this step has counted stays a writer.
+    """
     for member in roster.members:
-        if member.role is Role.BARRED and member.aborts == 1 and member.key in step.preempt:
-            roster = roster.entering(replace(member, role=Role.WRITER, aborts=0))
+        if member.role is RosterRole.BARRED and member.aborts == 1 and member.key in step.preempt:
+            roster = roster.with_member(replace(member, role=RosterRole.WRITER, aborts=0))
     return roster
 
 
-def foreign(report: Report) -> str:
-    """Say which key or reservation is none of ours; "" if there is none."""
-    if strange := sorted(key for key in all_keys(report) if not is_key(key)):
+def describe_foreign(report: ReservationReport) -> str:
+    """Describe a key or reservation that is not ours, or return ""."""
+    if strange := sorted(key for key in all_keys(report) if not is_our_key(key)):
         return f"the key {strange[0]:#x} is registered there, which is not ours"
-    return f"it has a reservation of type {report.type}, which is not ours" if report.type not in (0, *Kind) else ""
+    return (
+        f"it has a reservation of type {report.type}, which is not ours"
+        if report.type not in (0, *ReservationType)
+        else ""
+    )
 
 
 def unreserved_writer(roster: Roster, me: Boot) -> str:
     """Name a node that a first reservation would shut out of its part of the LUN; "" if there is none."""
-    if any(member.role is Role.WRITER for member in roster.members):
+    if any(member.role is RosterRole.WRITER for member in roster.members):
         return ""
     for held in roster.leases:
         lease, boot = held.lease, boot_of(held.lease.holder)
@@ -135,204 +142,233 @@ def unreserved_writer(roster: Roster, me: Boot) -> str:
     return ""
 
 
-def needs_reservation(roster: Roster, me: Boot) -> str:
-    """Say why the LUN must not be used without a reservation, or ""."""
+def reason_to_reserve(roster: Roster, me: Boot) -> str:
+    """Return why the LUN must not be used without a reservation, or ""."""
     for member in roster.without(me).members:
-        if member.deposed and not roster.leases_of(member.boot):
+        if member.is_deposed and not roster.leases_of(member.boot):
             off = fence_command(Holder(*member.boot, ""))
             return f"{member.node} was evicted from it, and may still write; end its uses, or once it is off: {off}"
     return ""
 
 
 def advance(
-    roster: Roster, report: Report, goal: Goal, progress: Progress, missed: Collection[str] = ()
-) -> tuple[Roster, Step]:
-    """The roster to write, and the step to do after that. ``report`` must be older than ``roster``.
+    roster: Roster, report: ReservationReport, goal: JoinGoal, progress: JoinProgress, missed: Collection[str] = ()
+) -> tuple[Roster, JoinStep]:
+    """Return the roster to write, and the step to do next. ``report`` must be older than ``roster``.
 
     ``missed``: the nodes whose keys the storage does not show to this one.
     """
-    if refusal := _against(roster, report, goal):
+    if refusal := _check_preconditions(roster, report, goal):
         return roster, refusal
-    after = _barring(roster, report, goal)
-    due = [m for m in after.members if m.role is Role.BARRED and _in_the_way(after, m, goal)]
-    if refusal := _against_unseen(roster, goal, due, missed):
+    after = _bar_victims(roster, report, goal)
+    due = [m for m in after.members if m.role is RosterRole.BARRED and _is_blocking(after, m, goal)]
+    if refusal := _check_missed_keys(roster, goal, due, missed):
         return roster, refusal
     if not goal.leases and not due:
-        return after, Step(End.DONE)
-    if progress.patience and any(m.aborts and m == roster.member(m.boot) for m in due):
-        return roster, Step(wait=True)
-    if refusal := _against_reserving(after, report, goal, progress, due):
+        return after, JoinStep(JoinOutcome.DONE)
+    if progress.waits_left and any(m.aborts and m == roster.member(m.boot) for m in due):
+        return roster, JoinStep(wait=True)
+    if refusal := _check_other_writers(after, report, goal, progress, due):
         return roster, refusal
     mine = after.member(goal.me.boot) or goal.me
-    after = _displacing(after.entering(mine), report, goal)
-    shared = report.type == Kind.WEAR or any(m.role is Role.WRITER for m in after.without(mine.boot).members)
-    step = Step(
-        register=mine.role is Role.IDLE and (progress.registered != mine.key or mine.key not in report.keys),
+    after = _displace_idle(after.with_member(mine), report, goal)
+    shared = report.type == ReservationType.WEAR or any(
+        m.role is RosterRole.WRITER for m in after.without(mine.boot).members
+    )
+    step = JoinStep(
+        register=mine.role is RosterRole.IDLE and (progress.registered != mine.key or mine.key not in report.keys),
         reserve=not report.type,
-        preempt=_to_preempt(after, report, goal, progress, due),
-        kind=Kind.WEAR if shared else goal.kind,
+        preempt=_keys_to_preempt(after, report, goal, progress, due),
+        kind=ReservationType.WEAR if shared else goal.kind,
     )
     if step.register and goal.in_use:
-        return roster, Step(End.REFUSED, IN_USE)
-    step = _for_lio(step, report, goal, due) if goal.lio else step
-    if refusal := _against_unprovable(roster, goal, step):
+        return roster, JoinStep(JoinOutcome.REFUSED, IN_USE)
+    step = _adapt_for_lio(step, report, goal, due) if goal.lio else step
+    if refusal := _check_provable(roster, goal, step):
         return roster, refusal
     if step.register or step.reserve or step.preempt:
         # A plain preemption counts too: it spoils the proof of another node's abort just as well.
         for member in due:  # without a reservation, it could write by paths that no abort of its key reaches
             sent = (member.key in step.preempt) + 2 * step.reserve
-            after = after.entering(replace(member, aborts=member.aborts + sent))
+            after = after.with_member(replace(member, aborts=member.aborts + sent))
         return after, step
     if due:
-        after, step = _proving(after, report, goal, progress, due)
-        if step.end is not End.DONE or not goal.leases:
+        after, step = _record_evictions(after, report, goal, progress, due)
+        if step.end is not JoinOutcome.DONE or not goal.leases:
             return after, step
-    if mine.role is Role.IDLE and report.holder == mine.key and report.type < goal.kind:
-        return after, Step(convert=True, kind=goal.kind)
+    if mine.role is RosterRole.IDLE and report.holder == mine.key and report.type < goal.kind:
+        return after, JoinStep(convert=True, kind=goal.kind)
     if not report.held_by(mine.key):
-        return roster, Step(End.REFUSED, f"the key {report.holder:#x} still holds its reservation")
-    return after.entering(replace(mine, role=Role.WRITER)), Step(End.DONE)
+        return roster, JoinStep(JoinOutcome.REFUSED, f"the key {report.holder:#x} still holds its reservation")
+    return after.with_member(replace(mine, role=RosterRole.WRITER)), JoinStep(JoinOutcome.DONE)
 
 
-def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
+def _check_preconditions(roster: Roster, report: ReservationReport, goal: JoinGoal) -> JoinStep | None:
     """Find a reason not to touch the storage at all."""
     me, mine = goal.me, roster.member(goal.me.boot)
-    if mine is not None and mine.deposed:
-        return Step(End.REFUSED, DEPOSED)
+    if mine is not None and mine.is_deposed:
+        return JoinStep(JoinOutcome.REFUSED, DEPOSED)
     if not goal.leases <= {(h.lease.resource, h.lease.token) for h in roster.leases_of(me.boot)}:
-        return Step(End.REFUSED, "the lease was taken over meanwhile")
-    if why := foreign(report):
-        return Step(End.UNFIT, why)
-    if mine is not None and mine.role is Role.WRITER and not report.held_by(mine.key):
-        return Step(End.REFUSED, "this node's reservation has vanished")
+        return JoinStep(JoinOutcome.REFUSED, "the lease was taken over meanwhile")
+    if reason := describe_foreign(report):
+        return JoinStep(JoinOutcome.UNFIT, reason)
+    if mine is not None and mine.role is RosterRole.WRITER and not report.held_by(mine.key):
+        return JoinStep(JoinOutcome.REFUSED, "this node's reservation has vanished")
     for other in roster.without(me.boot).members:
         same = sorted(set(other.initiators) & set(me.initiators))
-        if same and (other.role is not Role.IDLE or other.node != me.node):
-            why = f"the storage cannot tell this node from {other.node} (boot id {other.boot_id}): both are {same[0]}"
-            return Step(End.REFUSED, f"{why}; if that boot is over: {fence_command(Holder(*other.boot, ''))}")
-    if refusal := _against_sharing(roster, report, goal):
+        if same and (other.role is not RosterRole.IDLE or other.node != me.node):
+            reason = (
+                f"the storage cannot tell this node from {other.node} (boot id {other.boot_id}): both are {same[0]}"
+            )
+            return JoinStep(
+                JoinOutcome.REFUSED, f"{reason}; if that boot is over: {fence_command(Holder(*other.boot, ''))}"
+            )
+    if refusal := _check_shared_paths(roster, report, goal):
         return refusal
     for victim in sorted(goal.victims):
         leases, member = roster.leases_of(victim), roster.member(victim)
-        barred = member is not None and member.role is Role.BARRED
+        barred = member is not None and member.role is RosterRole.BARRED
         if goal.force:
-            if member is not None and member.role is Role.WRITER and BY_HYPERVISOR in member.initiators:
-                return Step(End.REFUSED, f"the hypervisor of {victim[0]} has several paths, and may register it again")
-            if (member is None or member.role is Role.IDLE) and any(
+            if member is not None and member.role is RosterRole.WRITER and BY_HYPERVISOR in member.initiators:
+                return JoinStep(
+                    JoinOutcome.REFUSED, f"the hypervisor of {victim[0]} has several paths, and may register it again"
+                )
+            if (member is None or member.role is RosterRole.IDLE) and any(
                 h.lease.guarantee is not Guarantee.RESERVATION for h in leases
             ):
-                return Step(End.REFUSED, f"{victim[0]} {WITHOUT}")
+                return JoinStep(JoinOutcome.REFUSED, f"{victim[0]} {WITHOUT}")
         elif any(h.lease.mode is Mode.CW for h in leases):
-            return Step(End.REFUSED, f"{victim[0]} has a cluster filesystem on it, so its cluster must fence it")
+            return JoinStep(
+                JoinOutcome.REFUSED, f"{victim[0]} has a cluster filesystem on it, so its cluster must fence it"
+            )
         elif leases and not barred and not any(h.liveness is Liveness.PREEMPTIBLE for h in leases):
-            return Step(End.REFUSED, f"{victim[0]} is back")
+            return JoinStep(JoinOutcome.REFUSED, f"{victim[0]} is back")
     return None
 
 
-def _against_sharing(roster: Roster, report: Report, goal: Goal) -> Step | None:
+def _check_shared_paths(roster: Roster, report: ReservationReport, goal: JoinGoal) -> JoinStep | None:
     """Find a node whose key lies on a path of this one. Whichever key that path gets, both can write by it."""
     me = goal.me
-    others = [m for m in roster.without(me.boot).members if m.role is not Role.IDLE or roster.leases_of(m.boot)]
+    others = [m for m in roster.without(me.boot).members if m.role is not RosterRole.IDLE or roster.leases_of(m.boot)]
     sharing = [member.boot for member in others if member.key in goal.on_paths]
     for held in roster.leases:  # an older version has no roster, and a restored store may have lost an entry
         boot = boot_of(held.lease.holder)
         unlisted = roster.member(boot) is None and held.lease.guarantee is Guarantee.RESERVATION
-        has_key = any(same_node(key, key_of_node(boot[0])) for key in goal.on_paths)
+        has_key = any(is_same_node(key, key_of_node(boot[0])) for key in goal.on_paths)
         if unlisted and has_key and boot[0] != me.node and not may_take_over(held):
             sharing.append(boot)
     if not sharing:
         return None
-    why = f"the storage cannot tell this node from {sharing[0][0]}: both have one path, as guests of one hypervisor do"
+    reason = (
+        f"the storage cannot tell this node from {sharing[0][0]}: both have one path, as guests of one hypervisor do"
+    )
     off = fence_command(Holder(*sharing[0], ""))
-    return Step(End.REFUSED if report.type else End.UNFIT, f"{why}; if that node is off: {off}")
+    return JoinStep(JoinOutcome.REFUSED if report.type else JoinOutcome.UNFIT, f"{reason}; if that node is off: {off}")
 
 
-def _barring(roster: Roster, report: Report, goal: Goal) -> Roster:
+def _bar_victims(roster: Roster, report: ReservationReport, goal: JoinGoal) -> Roster:
     """Bar the victims, and whoever may write without a lease. Free the leases of a victim that never began to write."""
     for member in roster.without(goal.me.boot).members:
         leased, wanted = bool(roster.leases_of(member.boot)), member.boot in goal.victims
-        writes = member.role is Role.WRITER and (wanted or not leased)
-        unproven = member.role is Role.EVICTED and (not report.type or (wanted and leased))
+        writes = member.role is RosterRole.WRITER and (wanted or not leased)
+        unproven = member.role is RosterRole.EVICTED and (not report.type or (wanted and leased))
         if writes or unproven:
-            roster = roster.entering(replace(member, role=Role.BARRED, aborts=0 if writes else 2))
+            roster = roster.with_member(replace(member, role=RosterRole.BARRED, aborts=0 if writes else 2))
     for victim in sorted(goal.victims):
         entry = roster.member(victim)
         leases = [h for h in roster.leases_of(victim) if h.lease.guarantee is Guarantee.RESERVATION]
-        if not leases or (entry is not None and entry.role is not Role.IDLE):
+        if not leases or (entry is not None and entry.role is not RosterRole.IDLE):
             continue
         # An older version reserves whole SCSI disks without a roster, and a restored store may have lost an entry.
         node = key_of_node(victim[0])
-        keys = sorted((key for key in report.keys if same_node(key, node)), key=lambda key: key != report.holder)
+        keys = sorted((key for key in report.keys if is_same_node(key, node)), key=lambda key: key != report.holder)
         if entry is None and (keys or (not goal.nvme and any(not h.lease.resource.path for h in leases))):
-            roster = roster.entering(Member(*victim, keys[0] if keys else node, Role.BARRED))
+            roster = roster.with_member(RosterMember(*victim, keys[0] if keys else node, RosterRole.BARRED))
         else:
-            roster = roster.without(victim).freeing(leases)
+            roster = roster.without(victim).without_leases(leases)
     return roster
 
 
-def _in_the_way(roster: Roster, barred: Member, goal: Goal) -> bool:
-    """As long as a barred member has its leases, they keep other nodes off its sectors."""
+def _is_blocking(roster: Roster, barred: RosterMember, goal: JoinGoal) -> bool:
+    """Return True if a barred member must be evicted now.
+
+    As long as a barred member has its leases, they keep other nodes off its sectors.
+    """
     return barred.boot in goal.victims or not roster.leases_of(barred.boot)
 
 
-def _against_unseen(roster: Roster, goal: Goal, due: list[Member], missed: Collection[str]) -> Step | None:
+def _check_missed_keys(
+    roster: Roster, goal: JoinGoal, due: list[RosterMember], missed: Collection[str]
+) -> JoinStep | None:
     """Find a node that no command of this one would shut out. An idle member needs none: it has never written."""
     unlisted = (boot for boot in sorted(goal.victims) if roster.member(boot) is None and roster.leases_of(boot))
     for boot in (*(member.boot for member in due), *unlisted):
         if boot[0] in missed:
-            why = f"the storage keeps separate reservations for this node and {boot[0]}, so it cannot shut that one out"
-            return Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*boot, ''))}")
+            reason = (
+                f"the storage keeps separate reservations for this node and {boot[0]}, so it cannot shut that one out"
+            )
+            return JoinStep(JoinOutcome.REFUSED, f"{reason}; once it is off: {fence_command(Holder(*boot, ''))}")
     return None
 
 
-def _against_reserving(
-    roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]
-) -> Step | None:
+def _check_other_writers(
+    roster: Roster, report: ReservationReport, goal: JoinGoal, progress: JoinProgress, due: list[RosterMember]
+) -> JoinStep | None:
     """Find a node that writes by right, and that our reservation would shut out, or whose own we would take."""
     others = roster.without(goal.me.boot, *(member.boot for member in due))
-    anew = not report.type or progress.reserved
+    is_new = not report.type or progress.reserved
     for held in roster.leases:
         lease, member = held.lease, roster.member(boot_of(held.lease.holder))
         if boot_of(lease.holder) == goal.me.boot or lease.mode is Mode.PR or may_take_over(held):
             continue
         if member is None and lease.mode is Mode.EX and not lease.resource.path:
-            return Step(End.REFUSED, f"{lease.holder.node} has its lease now")
-        idle, holds = member is None or member.role is Role.IDLE, member is not None and member.key == report.holder
-        if (anew or holds) and idle and lease.guarantee is not Guarantee.RESERVATION:
-            return BesideUnreserved(End.UNFIT, f"{lease.holder.node} {WITHOUT}")
+            return JoinStep(JoinOutcome.REFUSED, f"{lease.holder.node} has its lease now")
+        idle, holds = (
+            member is None or member.role is RosterRole.IDLE,
+            member is not None and member.key == report.holder,
+        )
+        if (is_new or holds) and idle and lease.guarantee is not Guarantee.RESERVATION:
+            return BesideUnreserved(JoinOutcome.UNFIT, f"{lease.holder.node} {WITHOUT}")
     for member in others.members:
-        if member.role is Role.WRITER and not report.type and member.key not in report.keys:
-            return Step(End.UNFIT, f"the reservation of {member.node} has vanished")
-        if member.role in (Role.WRITER, Role.BARRED) and report.type not in (0, Kind.WEAR):
-            return Step(End.REFUSED, f"{member.node} has reserved all of it until its uses there have ended")
+        if member.role is RosterRole.WRITER and not report.type and member.key not in report.keys:
+            return JoinStep(JoinOutcome.UNFIT, f"the reservation of {member.node} has vanished")
+        if member.role in (RosterRole.WRITER, RosterRole.BARRED) and report.type not in (0, ReservationType.WEAR):
+            return JoinStep(
+                JoinOutcome.REFUSED, f"{member.node} has reserved all of it until its uses there have ended"
+            )
     return None
 
 
-def _displacing(roster: Roster, report: Report, goal: Goal) -> Roster:
+def _displace_idle(roster: Roster, report: ReservationReport, goal: JoinGoal) -> Roster:
     """Remove the idle members whose keys a new writer has to preempt, or lie on this node's paths."""
-    idle = [m for m in roster.without(goal.me.boot).members if m.role is Role.IDLE]
+    idle = [m for m in roster.without(goal.me.boot).members if m.role is RosterRole.IDLE]
     preempted = (m.boot for m in idle if goal.leases and (goal.alone or m.key == report.holder))
     return roster.without(*preempted, *(m.boot for m in idle if m.key in goal.on_paths))
 
 
-def _to_preempt(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[int, ...]:
-    """The holder comes last: nvmet lets a holder preempt nobody. Under WE, a key that stays can do no harm."""
-    entitled = {m.key for m in roster.members if m.role is not Role.EVICTED and m not in due}
+def _keys_to_preempt(
+    roster: Roster, report: ReservationReport, goal: JoinGoal, progress: JoinProgress, due: list[RosterMember]
+) -> tuple[int, ...]:
+    """List the keys to preempt, in order.
+
+    The holder comes last: nvmet lets a holder preempt nobody. Under WE, a key that stays can do no harm.
+    """
+    entitled = {m.key for m in roster.members if m.role is not RosterRole.EVICTED and m not in due}
     registered = {m.boot for m in roster.members if m.key in report.keys}
     # A restored store may have lost the entry of a node that writes. That node enters itself again.
     unlisted = {
         key_of_node(h.lease.holder.node)
         for h in roster.leases
-        if h.liveness is Liveness.LIVE and h.lease.mode is not Mode.PR and report.type == Kind.WEAR
+        if h.liveness is Liveness.LIVE and h.lease.mode is not Mode.PR and report.type == ReservationType.WEAR
         if boot_of(h.lease.holder) not in {goal.me.boot, *registered, *goal.victims}
     }
-    keys = {key for key in all_keys(report) - entitled if not any(same_node(key, node) for node in unlisted)}
-    if report.type == Kind.WE:
+    keys = {key for key in all_keys(report) - entitled if not any(is_same_node(key, node) for node in unlisted)}
+    if report.type == ReservationType.WE:
         keys -= progress.preempted - {report.holder}
     return tuple(sorted(keys, key=lambda key: (key == report.holder, key)))
 
 
-def _for_lio(step: Step, report: Report, goal: Goal, due: list[Member]) -> Step:
+def _adapt_for_lio(step: JoinStep, report: ReservationReport, goal: JoinGoal, due: list[RosterMember]) -> JoinStep:
     """Replace the aborts of a step by a reset. Behind a hypervisor, keep the one abort that waits for writes.
 
     That is the abort of the holder's key. Under WEAR, the storage shows who that is only if there is no other key.
@@ -344,16 +380,18 @@ def _for_lio(step: Step, report: Report, goal: Goal, due: list[Member]) -> Step:
     return replace(step, plain=keys, drain=bool(keys) and not due)
 
 
-def _against_unprovable(roster: Roster, goal: Goal, step: Step) -> Step | None:
+def _check_provable(roster: Roster, goal: JoinGoal, step: JoinStep) -> JoinStep | None:
     """Find a holder that the step would shut out, although nothing could free its leases afterwards."""
     for member in roster.members if goal.passed_through else ():
-        if member.role is Role.WRITER and member.key in step.plain and roster.leases_of(member.boot):
-            why = f"LIO behind a hypervisor cannot show that the writes of {member.node} have ended"
-            return Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*member.boot, ''))}")
+        if member.role is RosterRole.WRITER and member.key in step.plain and roster.leases_of(member.boot):
+            reason = f"LIO behind a hypervisor cannot show that the writes of {member.node} have ended"
+            return JoinStep(JoinOutcome.REFUSED, f"{reason}; once it is off: {fence_command(Holder(*member.boot, ''))}")
     return None
 
 
-def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[Roster, Step]:
+def _record_evictions(
+    roster: Roster, report: ReservationReport, goal: JoinGoal, progress: JoinProgress, due: list[RosterMember]
+) -> tuple[Roster, JoinStep]:
     """Record the evictions that are proven, and free their leases.
 
     On SCSI only the first abort is proof. After one without an answer, the victim may register one more path. A second
@@ -365,12 +403,14 @@ def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due
         if member.key not in report.keys and (aborted or member.key in progress.reset):
             leases = roster.leases_of(member.boot)
             host = next((held.lease.facts[HOST] for held in leases if HOST in held.lease.facts), member.host)
-            roster = roster.entering(replace(member, role=Role.EVICTED, host=host)).freeing(leases)
+            roster = roster.with_member(replace(member, role=RosterRole.EVICTED, host=host)).without_leases(leases)
         else:
             unproven.append(member)
     if not unproven:
-        return roster, Step(End.DONE)
+        return roster, JoinStep(JoinOutcome.DONE)
     if not (goal.nvme or goal.passed_through):
-        return roster, Step(reset=frozenset(member.key for member in unproven))
-    why = f"no abort has shown that the writes of {unproven[0].node} have ended"
-    return roster, Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*unproven[0].boot, ''))}")
+        return roster, JoinStep(reset=frozenset(member.key for member in unproven))
+    reason = f"no abort has shown that the writes of {unproven[0].node} have ended"
+    return roster, JoinStep(
+        JoinOutcome.REFUSED, f"{reason}; once it is off: {fence_command(Holder(*unproven[0].boot, ''))}"
+    )

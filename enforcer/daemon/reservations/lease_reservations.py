@@ -23,42 +23,45 @@ from enforcer.daemon.devices.gone_luns import GoneLuns
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.reservations import joining, leaving
 from enforcer.daemon.reservations.bystanders import BesideBystander, Bystanders
-from enforcer.daemon.reservations.fitness import Fitness, shut_out_by
-from enforcer.daemon.reservations.hidden_paths import Unreservable, noted_luns
-from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
-from enforcer.daemon.reservations.lun_ports import ABORT_S, LunPorts, why
+from enforcer.daemon.reservations.fitness import ReservationFitness, shut_out_by
+from enforcer.daemon.reservations.hidden_paths import Unreservable, luns_with_hidden_paths
+from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, JoinGoal, JoinOutcome, JoinStep
+from enforcer.daemon.reservations.lun_ports import ABORT_S, LunPorts, describe_error
 from enforcer.daemon.reservations.map_paths import MapPaths
 from enforcer.daemon.reservations.membership import Membership
-from enforcer.daemon.reservations.named import is_named
+from enforcer.daemon.reservations.named import is_configured
 from enforcer.daemon.reservations.withdrawal import withdraw
-from enforcer.daemon.usage.idle_check import CACHES
+from enforcer.daemon.usage.idle_check import CACHES_WAIT
 from enforcer.model import request_clock
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
-from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, Liveness, Standing
-from enforcer.model.reservations.reservation import Report
-from enforcer.model.reservations.roster import Boot, Member, Role, Roster, boot_of
+from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, LeaseStatus, Liveness
+from enforcer.model.reservations.reservation import ReservationReport
+from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import is_down
 from enforcer.stores.interface import LeaseStore
-from enforcer.stores.rosters import HasRosters, Rosters
+from enforcer.stores.rosters import HasRosters, RosterStore
 from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"
-SHOWS = "enforcer who DEVICE shows its keys"
-_LOOK_S = 1.0  # for a look of the watch that is under way
+KEYS_HINT = "enforcer who DEVICE shows its keys"
+_LOCK_WAIT_S = 1.0  # for a look of the watch that is under way
 _UNNAMED = "[lost] reservation does not name it on this node"
 
 
-def not_evicted(denied: Denied, trouble: str) -> Denied:
+def not_evicted(denied: Denied, problem: str) -> Denied:
     """Add to a refusal why its holder keeps the lease."""
-    return replace(denied, reason=f"{denied.reason}; it was not evicted: {trouble}")
+    return replace(denied, reason=f"{denied.reason}; it was not evicted: {problem}")
 
 
 class Reservations:
-    """One node's. ``luns``: which it may reserve; ``uses``: the kernel's counts of what may write to a device."""
+    """The reservations of one node.
+
+    ``luns`` says which LUNs it may reserve. ``uses`` reads the kernel's counts of what may write to a device.
+    """
 
     def __init__(
         self,
@@ -77,27 +80,28 @@ class Reservations:
         self._devices, self._store, self.me = devices, store, me
         self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
         multipathd = multipathd or MultipathdSocket()
-        self.fitness = Fitness(devices, disks, multipathd, luns)
-        self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
-        hidden = filter(luns.named, noted_luns(luns.place))
+        self.fitness = ReservationFitness(devices, disks, multipathd, luns)
+        self.paths = MapPaths(disks, multipathd, luns.directory, self._is_device_used, notice=notice)
+        hidden = filter(luns.is_configured, luns_with_hidden_paths(luns.directory))
         # LUN -> why it is not reserved, or ""
-        self.trouble: dict[str, str] = dict.fromkeys(hidden, Unreservable.HIDDEN_PATHS)
+        self.problems: dict[str, str] = dict.fromkeys(hidden, Unreservable.HIDDEN_PATHS)
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
-        self._passing: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
-        self._beside: dict[str, str] = {}  # LUN -> the bystander that the last look met, or ""; it hinders no eviction
+        self._transient: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
+        # LUN -> the bystander that the last look met, or ""; it hinders no eviction.
+        self._bystander_uses: dict[str, str] = {}
         self._members: dict[str, Membership] = {}
-        self._evictions: dict[str, asyncio.Task[Step]] = {}
-        self._untidy: set[str] = set()
+        self._evictions: dict[str, asyncio.Task[JoinStep]] = {}
+        self._cleanup_due: set[str] = set()
 
     @cached_property
-    def rosters(self) -> Rosters:
+    def rosters(self) -> RosterStore:
         assert isinstance(self._store, HasRosters), "only a node that wants reservations asks"
         return self._store.rosters()
 
     @property
-    def wanted(self) -> bool:
+    def is_enabled(self) -> bool:
         """True if the settings name a LUN, or this node has reserved one under earlier settings."""
-        return (not self._luns.none or self._luns.noted) and self._has_rosters
+        return (not self._luns.is_empty or self._luns.may_have_registered) and self._has_rosters
 
     @cached_property
     def _has_rosters(self) -> bool:
@@ -105,7 +109,7 @@ class Reservations:
 
     def member(self, lun: str) -> Membership:
         if lun not in self._members:
-            ports, in_use = LunPorts(lun, self._devices.catalogue, self._disks), partial(self._in_use, lun)
+            ports, in_use = LunPorts(lun, self._devices.catalogue, self._disks), partial(self._is_lun_in_use, lun)
             self._members[lun] = Membership(ports, self.rosters, boot_of(self.me), self._luns, in_use)
         return self._members[lun]
 
@@ -114,100 +118,111 @@ class Reservations:
 
     def forget_gone(self) -> None:
         """Forget the LUNs that no node has any more, and that this node has left. A new daemon knows no more."""
-        for lun in self._gone_luns.among(lun for lun, member in self._members.items() if member.is_over):
-            for table in self._members, self.trouble, self._recorded, self._beside:
+        for lun in self._gone_luns.select_gone(lun for lun, member in self._members.items() if member.is_finished):
+            for table in self._members, self.problems, self._recorded, self._bystander_uses:
                 table.pop(lun, None)
-            self._passing.discard(lun)
+            self._transient.discard(lun)
 
-    def keyed(self) -> set[str]:
+    def luns_with_keys(self) -> set[str]:
         """List the LUNs on which this boot may still have keys, also those of an earlier daemon."""
         return set(filter(self._luns.may_be_ours, self._luns.keys.luns))
 
-    def writes(self, lun: str) -> bool:
+    def is_writer(self, lun: str) -> bool:
         """True if the storage has taken this node as a writer."""
-        return lun in self._members and self._members[lun].role is Role.WRITER
+        return lun in self._members and self._members[lun].role is RosterRole.WRITER
 
-    def deposed(self, lun: str) -> bool:
+    def is_deposed(self, lun: str) -> bool:
         """True if this node knows that it was evicted. It can join again once all its leases there have gone."""
         return lun in self._members and self._members[lun].deposed
 
-    def promised(self, resources: Iterable[ResourceId]) -> bool:
-        """True if leases of these, granted now, will be reserved before they are used; as :meth:`look` found it."""
+    def can_promise(self, resources: Iterable[ResourceId]) -> bool:
+        """True if leases of these, granted now, will be reserved before use, as :meth:`check_luns` found."""
         luns = {r.lun for r in resources}
-        fit = all(not self.trouble[x] if x in self.trouble else self.writes(x) for x in luns)
-        return bool(luns) and fit and not any(map(self._beside.get, luns))
+        fit = all(not self.problems[x] if x in self.problems else self.is_writer(x) for x in luns)
+        return bool(luns) and fit and not any(map(self._bystander_uses.get, luns))
 
     def would_try(self, lun: str) -> bool:
         """True if the next lease of this LUN is to be reserved, and nothing is known to prevent that."""
-        return self.wanted and self._is_named(lun) and not self.trouble.get(lun) and not self._spared(lun)
+        return self.is_enabled and self._is_configured(lun) and not self.problems.get(lun) and not self._spared(lun)
 
     def _spared(self, lun: str) -> str:
         return self._bystanders.spared.get(lun, "")
 
-    def _is_named(self, lun: str) -> bool:
-        return is_named(self._devices, self._luns, lun)
+    def _is_configured(self, lun: str) -> bool:
+        return is_configured(self._devices, self._luns, lun)
 
-    async def look(self, resources: Iterable[ResourceId], *, in_use: bool = False) -> Denied | None:
-        """Learn, before the store is asked, whether these LUNs can be reserved. Refuses one that has evicted this node.
+    async def check_luns(self, resources: Iterable[ResourceId], *, in_use: bool = False) -> Denied | None:
+        """Check whether these LUNs can be reserved, before the store is asked.
 
-        ``in_use``: something here used them before there was a lease. It may have written, so nothing is promised.
+        It refuses a LUN that has evicted this node. ``in_use`` means that something here used them before there was a
+        lease. It may have written, so nothing is promised.
         """
         wanted = list(resources)
-        luns = {lun: self._is_named(lun) for lun in sorted({r.lun for r in wanted})} if self.wanted else {}
+        luns = {lun: self._is_configured(lun) for lun in sorted({r.lun for r in wanted})} if self.is_enabled else {}
         # A refusal for one half of a mirror must come before the other half is noted as unreserved.
         for lun, named in luns.items():
-            if (named or self._luns.may_be_ours(lun)) and (denied := await _if_evicted(self.member(lun), in_use)):
+            if (named or self._luns.may_be_ours(lun)) and (denied := await _deny_if_evicted(self.member(lun), in_use)):
                 return denied
         for lun, named in luns.items():
-            self._beside.pop(lun, None)
+            self._bystander_uses.pop(lun, None)
             if not named:
-                self.trouble.pop(lun, None)
+                self.problems.pop(lun, None)
                 self._recorded.pop(lun, None)
-                self._passing.discard(lun)
+                self._transient.discard(lun)
                 continue
             member = self.member(lun)
             if in_use:
-                self._troubled(lun, IN_USE)
-            elif not self._note_unreserved_use(member):
+                self._record_problem(lun, IN_USE)
+            elif not self._record_unreserved_use(member):
                 try:
-                    if refusal := await self._try(member, [r for r in wanted if r.lun == lun]):
-                        return Denied(Standing.UNKNOWN, refusal, remedy=shows(lun))
+                    if refusal := await self._check_lun(member, [r for r in wanted if r.lun == lun]):
+                        return Denied(LeaseStatus.UNKNOWN, refusal, remedy=keys_hint(lun))
                 except EnforcerError as error:
-                    return Denied.by(error)
-                self._note_unreserved_use(member)  # the use of an earlier permit may have begun meanwhile
+                    return Denied.from_error(error)
+                self._record_unreserved_use(member)  # the use of an earlier permit may have begun meanwhile
         return None
 
-    def _note_unreserved_use(self, member: Membership) -> bool:
-        """Tell whether the LUN is used here without a reservation. Then no further lease promises one."""
-        if not member.in_use() or member.role is Role.WRITER:
+    def _record_unreserved_use(self, member: Membership) -> bool:
+        """Record a use of the LUN here without a reservation, and return True if there is one.
+
+        Then no further lease promises a reservation.
+        """
+        if not member.in_use() or member.role is RosterRole.WRITER:
             return False
         lun = member.lun
-        self._beside[lun] = self._spared(lun)
-        if not self._beside[lun]:  # that use may have had its lease first
-            self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
+        self._bystander_uses[lun] = self._spared(lun)
+        if not self._bystander_uses[lun]:  # that use may have had its lease first
+            self._record_problem(lun, self.problems.get(lun) or IN_USE, transient=lun in self._transient)
         return True
 
-    async def take(self, leases: Iterable[Lease], *, lowered: Callable[[str], None] = lambda _: None) -> Denied | None:
-        """Join the LUNs of these leases, before their first use. Why they cannot be used, or None. Raises nothing.
+    async def join(
+        self, leases: Iterable[Lease], *, on_lowered: Callable[[str], None] = lambda _: None
+    ) -> Denied | None:
+        """Join the LUNs of these leases before their first use. Return a denial, or None.
 
-        ``lowered`` hears of each LUN whose leases promise no reservation in the store any more.
+        It raises nothing. ``on_lowered`` is called for each LUN whose leases promise no reservation in the store any
+        more.
         """
         on_luns: dict[str, list[Lease]] = {}
-        writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.wanted else []
+        writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.is_enabled else []
         for lease in writing:
             # A reservation that stands would refuse it.
-            hidden = self.trouble.get(lease.resource.lun) is Unreservable.HIDDEN_PATHS
-            if lease.guarantee is Guarantee.RESERVATION or hidden or self.promised([lease.resource]):
+            hidden = self.problems.get(lease.resource.lun) is Unreservable.HIDDEN_PATHS
+            if lease.guarantee is Guarantee.RESERVATION or hidden or self.can_promise([lease.resource]):
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
         for lun, ours in sorted(on_luns.items()):
-            if trouble := await self._join(self.member(lun), ours, lowered):
-                reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
-                return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
+            if problem := await self._join(self.member(lun), ours, on_lowered):
+                reason = f"the storage does not reserve {ours[0].resource} for this node: {problem}"
+                return Denied(LeaseStatus.UNKNOWN, reason, remedy=keys_hint(lun))
         for lun in sorted({lease.resource.lun for lease in writing}):
-            if self._beside.get(lun):
-                self._bystanders.spare(lun, self._beside[lun])
+            if self._bystander_uses.get(lun):
+                self._bystanders.record_spared(lun, self._bystander_uses[lun])
         for lun in sorted({lease.resource.lun for lease in writing if lease.resource.path}):
-            if (self.trouble.get(lun) or self._beside.get(lun)) and not self.writes(lun) and not self._in_use(lun):
+            if (
+                (self.problems.get(lun) or self._bystander_uses.get(lun))
+                and not self.is_writer(lun)
+                and not self._is_lun_in_use(lun)
+            ):
                 await self.member(lun).await_joiners()
         return None
 
@@ -222,222 +237,261 @@ class Reservations:
         end = asyncio.get_running_loop().time() + budget_s
         luns = sorted({held.lease.resource.lun for held in blocking})
         # All LUNs come first: the holder must not lose one for a use that another will refuse.
-        for trouble in filter(None, (self.trouble.get(lun, _UNNAMED) for lun in luns)):
-            return not_evicted(denied, trouble)
+        for problem in filter(None, (self.problems.get(lun, _UNNAMED) for lun in luns)):
+            return not_evicted(denied, problem)
         shared = {r.lun for r in wanted if r.path}
         for lun in luns[1:]:
-            goal = self._evicting(lun, _holders(blocking, lun), shared=lun in shared)
-            if trouble := await self.member(lun).objection(goal):
-                return not_evicted(denied, trouble)
+            goal = self._eviction_goal(lun, _holders(blocking, lun), shared=lun in shared)
+            if problem := await self.member(lun).objection(goal):
+                return not_evicted(denied, problem)
         for lun in luns:
-            eviction = self._eviction(lun, blocking, shared=lun in shared)
+            eviction = self._eviction_task(lun, blocking, shared=lun in shared)
             await asyncio.wait({eviction}, timeout=max(0.0, end - asyncio.get_running_loop().time()))
-            if trouble := eviction.result().why if eviction.done() else "the storage has not ended its writes yet":
-                return not_evicted(denied, trouble)
+            if problem := eviction.result().reason if eviction.done() else "the storage has not ended its writes yet":
+                return not_evicted(denied, problem)
         return None
 
-    async def evict_now(self, lun: str, victims: Collection[Boot], *, shared: bool, force: bool = False) -> Step:
-        """Evict these boots from a LUN that :meth:`look` has found fit. Raises nothing."""
+    async def evict_now(self, lun: str, victims: Collection[Boot], *, shared: bool, force: bool = False) -> JoinStep:
+        """Evict these boots from a LUN that :meth:`check_luns` has found fit. Raises nothing."""
         member = self.member(lun)
         async with member.lock:
             with request_clock.running(ABORT_S):  # any number of callers may wait for it, so it has its own clock
-                step = await member.pursue(replace(self._evicting(lun, victims, shared=shared), force=force))
-        if step.end is End.DONE:
+                step = await member.run_to_goal(replace(self._eviction_goal(lun, victims, shared=shared), force=force))
+        if step.end is JoinOutcome.DONE:
             if member.evicted:  # the LUN is reserved now
-                self._beside.pop(lun, None)
+                self._bystander_uses.pop(lun, None)
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
-        elif step.why is Unreservable.HIDDEN_PATHS:
-            self._troubled(lun, step.why)
+        elif step.reason is Unreservable.HIDDEN_PATHS:
+            self._record_problem(lun, step.reason)
         return step
 
-    async def give_up(self, lease: Lease, others: Iterable[Lease] = ()) -> None:
+    async def leave(self, lease: Lease, others: Iterable[Lease] = ()) -> None:
         """Leave the LUN of a lease that nothing uses any more, unless this node has ``others`` there.
 
         Raises StoreUnavailable: then the lease must stay.
         """
         lun = lease.resource.lun
-        if not self.wanted or any(each.mode is not Mode.PR for each in others):
+        if not self.is_enabled or any(each.mode is not Mode.PR for each in others):
             return
-        if lun in self._passing:
+        if lun in self._transient:
             self._recorded.pop(lun, None)  # that cause comes and goes, so the next use is news
         member = self._members.get(lun)
-        unsure = self._luns.may_be_ours(lun) and (member is None or not member.known)
+        unsure = self._luns.may_be_ours(lun) and (member is None or not member.entry_is_known)
         if lease.guarantee is Guarantee.RESERVATION or unsure or (member is not None and member.entry is not None):
             member = self.member(lun)
             async with member.lock:
                 if not member.in_use():
                     await member.leave()
 
-    def tidy_soon(self, lun: str) -> None:
-        """Have :meth:`end_earlier` called for a LUN."""
-        self._untidy.add(lun)
+    def schedule_cleanup(self, lun: str) -> None:
+        """Have :meth:`clean_up` called for a LUN."""
+        self._cleanup_due.add(lun)
 
-    def left_by_earlier_boots(self) -> set[ResourceId]:
-        """The LUNs for :meth:`end_earlier`: each once in a boot, and those on which this node may be left over."""
-        if not self.wanted:
+    def luns_to_clean_up(self) -> set[ResourceId]:
+        """Return the LUNs for :meth:`clean_up`.
+
+        Each is returned once in a boot, and so are those on which this node may be left over.
+        """
+        if not self.is_enabled:
             return set()
-        untidy, self._untidy = self._untidy, set()
-        first = (lun for lun in self._devices.publication.luns() if self._may_have_keys(lun) and self._luns.due(lun))
-        return set(map(ResourceId, (*first, *untidy)))
+        due, self._cleanup_due = self._cleanup_due, set()
+        first = (
+            lun
+            for lun in self._devices.publication.luns()
+            if self._may_have_keys(lun) and self._luns.is_cleanup_due(lun)
+        )
+        return set(map(ResourceId, (*first, *due)))
 
-    async def end_earlier(
-        self, lun: str, turn: AbstractAsyncContextManager[None], held: Collection[ResourceId]
-    ) -> None:
+    async def clean_up(self, lun: str, lock: AbstractAsyncContextManager[None], held: Collection[ResourceId]) -> None:
         """Leave a LUN of which nothing is used or ``held`` here, in the name of earlier boots too. Raises nothing."""
-        if not self.wanted or not (self._may_have_keys(lun) or lun in self._members):
+        if not self.is_enabled or not (self._may_have_keys(lun) or lun in self._members):
             return
         member = self.member(lun)
-        async with turn:
+        async with lock:
             if any(r.lun == lun for r in held) or member.in_use() or member.lock.locked():
                 return
             try:
                 async with member.lock:
-                    roster, report = await self._leave(member)
+                    roster, report = await self._flush_and_leave(member)
                 if report is None:
-                    self._luns.later(lun)
+                    self._luns.postpone_cleanup(lun)
                     return
-                self._luns.over(lun)
+                self._luns.record_in_this_boot(lun)
             except (OSError, EnforcerError) as error:
-                log.warning("%s: this node may still be registered there: %s", lun, why(error))
-                self._luns.later(lun)
+                log.warning("%s: this node may still be registered there: %s", lun, describe_error(error))
+                self._luns.postpone_cleanup(lun)
                 return
-            deposed = [each.boot for each in roster.members if each.deposed]
-            if deposed and not report.type and not await self.look([ResourceId(lun)]) and self.trouble.get(lun) == "":
+            deposed = [each.boot for each in roster.members if each.is_deposed]
+            if (
+                deposed
+                and not report.type
+                and not await self.check_luns([ResourceId(lun)])
+                and self.problems.get(lun) == ""
+            ):
                 # An eviction that was only begun may never have reserved the LUN, and has freed no lease.
-                if evicted := [each.node for each in roster.members if each.role is Role.EVICTED]:
+                if evicted := [each.node for each in roster.members if each.role is RosterRole.EVICTED]:
                     self._notice("alarm", f"{lun}: the storage has lost the reservation that held {evicted[0]} back")
                 self._evictions[lun] = asyncio.create_task(self.evict_now(lun, deposed, shared=True))
 
-    async def admit(self, mapped: DevNum | None, paths: Collection[Device]) -> str:
-        """Say why a multipath map must not get a table with these paths, or ""."""
+    async def admit_paths(self, mapped: DevNum | None, paths: Collection[Device]) -> str:
+        """Return why a multipath map must not get a table with these paths, or ""."""
         for lun in sorted({r.lun for path in paths for r in path.resources}):
-            if self.concerns(lun) and (reason := await self.paths.admit(self.member(lun), mapped, paths)):
+            if self.may_have_key(lun) and (reason := await self.paths.admit(self.member(lun), mapped, paths)):
                 return reason
         return ""
 
-    def concerns(self, lun: str) -> bool:
+    def may_have_key(self, lun: str) -> bool:
         """True if this boot may have a key on the LUN."""
-        return self.wanted and self._luns.may_be_ours(lun)
+        return self.is_enabled and self._luns.may_be_ours(lun)
 
-    def used_on(self, lun: str) -> list[DevNum]:
+    def devices_in_use(self, lun: str) -> list[DevNum]:
         """The devices by which something here may write to a LUN."""
-        return [each.dev for each in self._devices.catalogue.on_lun(lun) if self._used(each.dev) or each.in_use]
+        return [
+            each.dev for each in self._devices.catalogue.on_lun(lun) if self._is_device_used(each.dev) or each.in_use
+        ]
 
     def awaits_scan(self, lun: str) -> bool:
-        """Tell whether a LUN counts as used only by a doubt, which a scan of all processes will settle."""
-        seen = any(self._used(dev) or self._devices.uses.older.seen_since(dev) for dev in self._devices.uses.lost())
-        return not (seen or self.used_on(lun)) and self._in_use(lun)
+        """Return True if a LUN counts as used only until a scan of all processes settles that."""
+        seen = any(
+            self._is_device_used(dev) or self._devices.uses.older.seen_since(dev)
+            for dev in self._devices.uses.lost_devices()
+        )
+        return not (seen or self.devices_in_use(lun)) and self._is_lun_in_use(lun)
 
-    async def _try(self, member: Membership, wanted: Collection[ResourceId]) -> str:
-        """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
+    async def _check_lun(self, member: Membership, wanted: Collection[ResourceId]) -> str:
+        """Record whether a LUN can be reserved. Return why it cannot be used at all, or "".
+
+        It raises StoreUnavailable.
+        """
         shared = any(resource.path for resource in wanted)
-        trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
-        if not trouble and member.hidden_paths.found:
-            self._troubled(member.lun, Unreservable.HIDDEN_PATHS)
+        problem = await self.fitness.reason_unfit(
+            member, member.ports.reservation_type(shared=shared), volatile=self._luns.volatile
+        )
+        if not problem and member.hidden_paths.found:
+            self._record_problem(member.lun, Unreservable.HIDDEN_PATHS)
             return ""  # the join tells whether the LUN can be used
         needed = writer = ""
-        use = "" if trouble or member.role is Role.WRITER else await self._bystander(member)
-        self._beside[member.lun] = use
-        if (trouble or shared) and not use and member.role is not Role.WRITER:
-            roster = await member.read()
-            trouble = trouble or (writer := joining.unreserved_writer(roster, member.me))
-            needed = trouble and joining.needs_reservation(roster, member.me)
-            needed = needed or shut_out_by(trouble, roster, member.me, wanted)
-        self._troubled(member.lun, trouble, passes=bool(writer))
-        return needed and f"{member.lun} cannot be reserved: {trouble}; and {needed}"
+        use = "" if problem or member.role is RosterRole.WRITER else await self._find_bystander(member)
+        self._bystander_uses[member.lun] = use
+        if (problem or shared) and not use and member.role is not RosterRole.WRITER:
+            roster = await member.read_roster()
+            problem = problem or (writer := joining.unreserved_writer(roster, member.me))
+            needed = problem and joining.reason_to_reserve(roster, member.me)
+            needed = needed or shut_out_by(problem, roster, member.me, wanted)
+        self._record_problem(member.lun, problem, transient=bool(writer))
+        return needed and f"{member.lun} cannot be reserved: {problem}; and {needed}"
 
-    async def _bystander(self, member: Membership) -> str:
-        """Foresee what a join would find, so that the lease can promise a cut instead. Raises StoreUnavailable."""
-        if not (use := await self._bystanders.on(member.lun)):
+    async def _find_bystander(self, member: Membership) -> str:
+        """Find a bystander that a join would meet, so that the lease can promise a cut instead.
+
+        It raises StoreUnavailable.
+        """
+        if not (use := await self._bystanders.find_use(member.lun)):
             return ""
         with contextlib.suppress(OSError):
-            if not (await member.ports.report()).type and not joining.needs_reservation(await member.read(), member.me):
+            if not (await member.ports.report()).type and not joining.reason_to_reserve(
+                await member.read_roster(), member.me
+            ):
                 return use
         return ""
 
-    async def _join(self, member: Membership, leases: list[Lease], lowered: Callable[[str], None]) -> str:
+    async def _join(self, member: Membership, leases: list[Lease], on_lowered: Callable[[str], None]) -> str:
         alone = any(not lease.resource.path and lease.mode is Mode.EX for lease in leases)
         tokens = frozenset((lease.resource, lease.token) for lease in leases)
-        goal = Goal(member.newcomer(), member.ports.kind(shared=not alone), tokens, alone, nvme=member.ports.nvme)
+        goal = JoinGoal(
+            member.new_entry(), member.ports.reservation_type(shared=not alone), tokens, alone, nvme=member.ports.nvme
+        )
         try:
             async with member.lock:
-                step = await member.pursue(goal, self._bystanders)
-                if step.end is End.UNFIT:
-                    await self._do_without(member, step, lowered)
-                elif step.end is End.DONE and member.hidden_paths.found and member.seen is not None:
-                    self._troubled(member.lun, Unreservable.HIDDEN_PATHS)
-                    is_free = await withdraw(member, member.seen)
-                    lowered(member.lun)
+                step = await member.run_to_goal(goal, self._bystanders)
+                if step.end is JoinOutcome.UNFIT:
+                    await self._continue_unreserved(member, step, on_lowered)
+                elif step.end is JoinOutcome.DONE and member.hidden_paths.found and member.last_report is not None:
+                    self._record_problem(member.lun, Unreservable.HIDDEN_PATHS)
+                    is_free = await withdraw(member, member.last_report)
+                    on_lowered(member.lun)
                     step = (
-                        step if is_free else Step(End.REFUSED, f"{Unreservable.HIDDEN_PATHS}, and its key has stayed")
+                        step
+                        if is_free
+                        else JoinStep(JoinOutcome.REFUSED, f"{Unreservable.HIDDEN_PATHS}, and its key has stayed")
                     )
         except EnforcerError as error:
-            return why(error)
-        trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)
+            return describe_error(error)
+        problem = step.reason if step.end is JoinOutcome.REFUSED else await self.paths.after_join(member)
         # The guard has no entry for a map that has just got another table, and would refuse the use.
         if loading := [each.dev for each in member.ports.maps() if self._devices.classifier.is_loading(each.dev)]:
-            await self._devices.scanner.look_at(loading)
-        return trouble
+            await self._devices.scanner.scan(loading)
+        return problem
 
-    async def _do_without(self, member: Membership, step: Step, lowered: Callable[[str], None]) -> None:
-        """The use goes on, so its lease must not promise a reservation. Raises StoreUnavailable."""
+    async def _continue_unreserved(self, member: Membership, step: JoinStep, on_lowered: Callable[[str], None]) -> None:
+        """Continue the use without a reservation, and lower its lease's promise. Raises StoreUnavailable."""
         if isinstance(step, BesideBystander):
-            self._beside[member.lun] = step.why
+            self._bystander_uses[member.lun] = step.reason
         else:
-            self._troubled(member.lun, step.why, passes=isinstance(step, joining.BesideUnreserved))
-        if member.role is not Role.WRITER:
-            await member.change(partial(_lowered, member.me))
-            lowered(member.lun)
+            self._record_problem(member.lun, step.reason, transient=isinstance(step, joining.BesideUnreserved))
+        if member.role is not RosterRole.WRITER:
+            await member.change_roster(partial(_without_promises, member.me))
+            on_lowered(member.lun)
             await member.leave()
 
-    async def _leave(self, member: Membership) -> tuple[Roster, Report | None]:
+    async def _flush_and_leave(self, member: Membership) -> tuple[Roster, ReservationReport | None]:
         """Leave without a lease, whose release would have written the cache back. Raises OSError, StoreUnavailable."""
-        if self._luns.may_be_ours(member.lun) and not (member.known and member.role in (None, Role.IDLE)):
+        if self._luns.may_be_ours(member.lun) and not (
+            member.entry_is_known and member.role in (None, RosterRole.IDLE)
+        ):
             for device in self._devices.catalogue.on_lun(member.lun)[::-1]:
                 try:
-                    await self._disks.ask(CACHES, device.dev, partial(caches.drop_caches, self._disks, device.dev))
+                    await self._disks.ask(CACHES_WAIT, device.dev, partial(caches.drop_caches, self._disks, device.dev))
                 except OSError as error:
                     if not (is_down(error) or isinstance(error, FileNotFoundError)):
                         raise
         return await member.leave()
 
-    def _eviction(self, lun: str, blocking: Iterable[HeldLease], *, shared: bool) -> asyncio.Task[Step]:
+    def _eviction_task(self, lun: str, blocking: Iterable[HeldLease], *, shared: bool) -> asyncio.Task[JoinStep]:
         if lun not in self._evictions or self._evictions[lun].done():
             self._evictions[lun] = asyncio.create_task(self.evict_now(lun, _holders(blocking, lun), shared=shared))
         return self._evictions[lun]
 
-    def _evicting(self, lun: str, victims: Collection[Boot], *, shared: bool) -> Goal:
+    def _eviction_goal(self, lun: str, victims: Collection[Boot], *, shared: bool) -> JoinGoal:
         member = self.member(lun)
-        kind = member.ports.kind(shared=shared)
-        return Goal(member.newcomer(), kind, victims=frozenset(victims), nvme=member.ports.nvme)
+        kind = member.ports.reservation_type(shared=shared)
+        return JoinGoal(member.new_entry(), kind, victims=frozenset(victims), nvme=member.ports.nvme)
 
-    def _troubled(self, lun: str, trouble: str, *, passes: bool = False) -> None:
-        (self._passing.add if passes else self._passing.discard)(lun)
-        if trouble and trouble != self.trouble.get(lun):
-            log.warning("%s: no reservation is used: %s", lun, trouble)
-        if trouble and trouble != self._recorded.get(lun):
-            self._notice("unreserved", f"{lun}: no reservation is used: {trouble}")
-        self.trouble[lun] = self._recorded[lun] = trouble
+    def _record_problem(self, lun: str, problem: str, *, transient: bool = False) -> None:
+        (self._transient.add if transient else self._transient.discard)(lun)
+        if problem and problem != self.problems.get(lun):
+            log.warning("%s: no reservation is used: %s", lun, problem)
+        if problem and problem != self._recorded.get(lun):
+            self._notice("unreserved", f"{lun}: no reservation is used: {problem}")
+        self.problems[lun] = self._recorded[lun] = problem
 
     def _may_have_keys(self, lun: str) -> bool:
-        return self._luns.named(lun) or lun in self._luns.keys.luns
+        return self._luns.is_configured(lun) or lun in self._luns.keys.luns
 
-    def _used(self, dev: DevNum) -> bool:
+    def _is_device_used(self, dev: DevNum) -> bool:
         return sum(self._uses(dev)) > 0
 
-    def _in_use(self, lun: str) -> bool:
-        """A doubt is a use: a device whose LUN nobody can tell may lie on this one."""
+    def _is_lun_in_use(self, lun: str) -> bool:
+        """Return True if the LUN may be in use here. A device with an unknown LUN may lie on this one."""
         devices = self._devices.catalogue.on_lun(lun)
         if sum(sum(self._uses(each.dev)) for each in devices) > 0:
             return True
         member = self.member(lun)
-        lost = self._devices.uses.lost() if member.deposed or not member.known or not member.ports.paths() else []
-        if any(map(self._used, lost)):
+        lost = (
+            self._devices.uses.lost_devices()
+            if member.deposed or not member.entry_is_known or not member.ports.paths()
+            else []
+        )
+        if any(map(self._is_device_used, lost)):
             return True
         numbers = [*lost, *(each.dev for each in devices)]
-        if not self._devices.uses.used_uncounted(numbers):
+        if not self._devices.uses.has_uncounted_use(numbers):
             return False
-        if not self._devices.uses.unseen or not member.known or member.role not in (None, Role.IDLE):
+        if (
+            not self._devices.uses.first_scan_pending
+            or not member.entry_is_known
+            or member.role not in (None, RosterRole.IDLE)
+        ):
             return True
         # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
         # not written under a key here, so the kernel's own count of openers is enough.
@@ -445,51 +499,54 @@ class Reservations:
         return any(map(older.seen_since, numbers)) or older.any_open(numbers)
 
 
-def shows(lun: str) -> str:
-    """Say how to see the keys of a LUN."""
-    return SHOWS.replace("DEVICE", quote(lun))
+def keys_hint(lun: str) -> str:
+    """Return the hint on how to see the keys of a LUN."""
+    return KEYS_HINT.replace("DEVICE", quote(lun))
 
 
 def _holders(blocking: Iterable[HeldLease], lun: str) -> set[Boot]:
     return {boot_of(held.lease.holder) for held in blocking if held.lease.resource.lun == lun}
 
 
-def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
-    """Raises EnforcerError if the lease was taken over, or only a reservation holds another node back."""
-    if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.deposed):
+def _without_promises(me: Boot, roster: Roster) -> tuple[Roster, None]:
+    """Return the roster without this boot's promises.
+
+    Raises EnforcerError if the lease was taken over, or only a reservation holds another node back.
+    """
+    if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.is_deposed):
         raise EnforcerError("the lease was taken over meanwhile")
-    if reason := joining.needs_reservation(roster, me):
+    if reason := joining.reason_to_reserve(roster, me):
         raise EnforcerError(reason)
-    return leaving.lowered(roster, me), None
+    return leaving.without_promises(roster, me), None
 
 
-async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
+async def _deny_if_evicted(member: Membership, in_use: bool) -> Denied | None:
     """Refuse a LUN that is in use here since before an eviction. A new lease would hinder the next holder."""
     lun, entry = member.lun, member.entry
-    if member.in_use() and (in_use or not member.known):
+    if member.in_use() and (in_use or not member.entry_is_known):
         try:
             entry = await _read_entry(member)
         except EnforcerError as error:
-            return Denied.by(error)
+            return Denied.from_error(error)
         if in_use and not member.in_use():
-            return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
-    if entry is not None and entry.deposed and member.in_use():
-        return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
+            return Denied(LeaseStatus.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
+    if entry is not None and entry.is_deposed and member.in_use():
+        return Denied(LeaseStatus.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
     return None
 
 
-async def _read_entry(member: Membership) -> Member | None:
+async def _read_entry(member: Membership) -> RosterMember | None:
     """Read the roster. A slow path can hold the member's lock for long, and without it no entry is replaced."""
     try:
-        async with asyncio.timeout(_LOOK_S):
+        async with asyncio.timeout(_LOCK_WAIT_S):
             await member.lock.acquire()
     except TimeoutError:
-        entry = (await member.read()).member(member.me)
-        if member.entry is None and not member.known:  # a new daemon would take its own reservation for none
+        entry = (await member.read_roster()).member(member.me)
+        if member.entry is None and not member.entry_is_known:  # a new daemon would take its own reservation for none
             member.entry = entry
         return entry
     try:
-        await member.change(lambda roster: (roster, None))
+        await member.change_roster(lambda roster: (roster, None))
     finally:
         member.lock.release()
     return member.entry

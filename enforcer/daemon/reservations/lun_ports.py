@@ -12,22 +12,22 @@ from functools import partial
 from typing import TypeVar
 
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.lun_commands import Commands
-from enforcer.daemon.reservations.method import Method, choose
+from enforcer.daemon.devices.lun_commands import LunCommands
+from enforcer.daemon.reservations.method import EvictionMethod, choose_method
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.side_by_side import first_answer, most_answers
-from enforcer.model.request_clock import has_caller, left_s, wait_s
-from enforcer.model.reservations.reservation import Abilities, Kind, Report
+from enforcer.model.disks.side_by_side import first_answer, prompt_answers
+from enforcer.model.request_clock import has_caller, remaining_s, wait_s
+from enforcer.model.reservations.reservation import ReservationCapabilities, ReservationReport, ReservationType
 from enforcer.settings.eviction import Eviction
-from enforcer.storage.commands.not_now import Inaccessible, NotNow, passes, until_ready
+from enforcer.storage.commands.not_now import PathInaccessible, StorageNotReady, is_transient, retry_until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import is_down
 from enforcer.storage.reservations import commands, targets
-from enforcer.storage.reservations.commands import Port
+from enforcer.storage.reservations.commands import ReservationPort
 
 T = TypeVar("T")
-LOOK_S = 4.0  # for a path's answer. Then the next path is asked beside it, or the others do without it
-_OTHERS_S = LOOK_S + 1.0  # for the other paths, after one has known no reservations
+ANSWER_S = 4.0  # for a path's answer. Then the next path is asked beside it, or the others do without it
+_OTHERS_S = ANSWER_S + 1.0  # for the other paths, after one has known no reservations
 MOVE_S = 8.0  # for the storage to change the holder, where no caller waits
 ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
 _MAP_PATH_S = 1.0  # for a path of a map that is in transition, after another has answered
@@ -35,8 +35,8 @@ _POLL_S = 0.2
 UNANSWERED = "it has not answered an earlier command"
 
 
-def why(error: Exception) -> str:
-    """One clause for what went wrong. A TimeoutError says nothing by itself."""
+def describe_error(error: Exception) -> str:
+    """Describe an error in one clause. A TimeoutError has no text of its own."""
     return getattr(error, "strerror", None) or str(error) or "no answer"
 
 
@@ -48,54 +48,54 @@ class LunPorts:
 
     def __init__(self, lun: str, devices: Catalogue, disks: DiskAccess) -> None:
         self.lun, self._devices, self._disks = lun, devices, disks
-        self._commands = Commands()
-        self._late: set[DevNum] = set()  # paths on which a command was given up
-        self._moving: DevNum | None = None  # the path of the last command that may move the reservation
-        self._good: DevNum | None = None  # the path that answered last
-        self._abilities: Abilities | None = None
+        self._commands = LunCommands()
+        self._abandoned: set[DevNum] = set()  # paths on which a command was given up
+        self._last_move_path: DevNum | None = None  # the path of the last command that may move the reservation
+        self._last_good_path: DevNum | None = None  # the path that answered last
+        self._abilities: ReservationCapabilities | None = None
 
     def paths(self) -> list[Device]:
         """The disks that lead to the LUN, the one that answered last first."""
-        found = [d for d in self._devices.beside_volumes(self.lun) if not d.below and not d.name.startswith("dm-")]
-        return sorted(found, key=lambda path: path.dev != self._good)
+        found = [d for d in self._devices.non_volumes_on(self.lun) if not d.below and not d.name.startswith("dm-")]
+        return sorted(found, key=lambda path: path.dev != self._last_good_path)
 
     def maps(self) -> list[Device]:
         """The multipath maps of the whole LUN."""
-        whole = (d for d in self._devices.beside_volumes(self.lun) if not any(r.path for r in d.resources))
+        whole = (d for d in self._devices.non_volumes_on(self.lun) if not any(r.path for r in d.resources))
         return [each for each in whole if each.carrier and each.name.startswith("dm-")]
 
     @property
     def nvme(self) -> bool:
         return any(path.name.startswith("nvme") for path in self.paths())
 
-    def kind(self, *, shared: bool) -> Kind:
-        """The type that this node needs. A map with one path may get a second."""
+    def reservation_type(self, *, shared: bool) -> ReservationType:
+        """Return the reservation type that this node needs. A map with one path may get a second."""
         if shared:
-            return Kind.WEAR
-        return Kind.WE if self.nvme or (len(self.paths()) == 1 and not self.maps()) else Kind.WERO
+            return ReservationType.WEAR
+        return ReservationType.WE if self.nvme or (len(self.paths()) == 1 and not self.maps()) else ReservationType.WERO
 
-    def method(self, setting: Eviction) -> Method:
+    def eviction_method(self, setting: Eviction) -> EvictionMethod:
         """Choose how to evict a node by these paths."""
         if self.nvme:
-            return Method("NVMe has no other way")
-        return choose(setting, self.lun, self._disks.root, [path.name for path in self.paths()])
+            return EvictionMethod("NVMe has no other way")
+        return choose_method(setting, self.lun, self._disks.root, [path.name for path in self.paths()])
 
     @property
-    def unanswered(self) -> bool:
-        """True while a command that was given up may still move the reservation."""
-        return self._moving is not None and self._silent(self._moving)
+    def has_pending_move(self) -> bool:
+        """True while an abandoned command may still move the reservation."""
+        return self._last_move_path is not None and self._is_stalled(self._last_move_path)
 
     async def await_last_move(self) -> None:
-        """Wait for such a command, as long as the caller of a request can."""
-        if self._moving is not None:
-            await self._await_answer(self._moving)
+        """Wait for an abandoned command that may move the reservation, as long as the caller can."""
+        if self._last_move_path is not None:
+            await self._await_answer(self._last_move_path)
 
-    async def report(self, last_s: float = LOOK_S) -> Report:
-        return await self.by_any(lambda port: port.report(), last_s)
+    async def report(self, last_s: float = ANSWER_S) -> ReservationReport:
+        return await self.send_by_any(lambda port: port.report(), last_s)
 
-    async def abilities(self, *, anew: bool = False) -> Abilities:
-        if anew or self._abilities is None:
-            self._abilities = await self.by_any(lambda port: port.abilities())
+    async def abilities(self, *, refresh: bool = False) -> ReservationCapabilities:
+        if refresh or self._abilities is None:
+            self._abilities = await self.send_by_any(lambda port: port.abilities())
         return self._abilities
 
     async def keys_on_paths(self, keys: Collection[int]) -> frozenset[int]:
@@ -104,33 +104,37 @@ class LunPorts:
         # A path can change its key to the same one only if it has that. On SCSI, 0 stands for none.
         asked = sorted(keys) if self.nvme else [0, *sorted(keys)]
 
-        def key_of(port: Port) -> int:
+        def key_of(port: ReservationPort) -> int:
             return next((key for key in asked if port.rekey(key, key, persist=persist)), 0)
 
-        return frozenset((await self._by_all(key_of)).values()) - {0}
+        return frozenset((await self._send_by_all(key_of)).values()) - {0}
 
     async def register(
-        self, key: int, *, replacing: Collection[int] | None = None, in_turn: bool = False
+        self, key: int, *, replacing: Collection[int] | None = None, sequentially: bool = False
     ) -> set[DevNum]:
-        """Register every live path, and return those. ``replacing``: see ``Port.register``."""
+        """Register every live path, and return those. ``replacing``: see ``ReservationPort.register``."""
         persist = (await self.abilities()).can_persist
 
-        def command(port: Port) -> None:
+        def command(port: ReservationPort) -> None:
             port.register(key, persist=persist, replacing=replacing)
 
-        return set(await self._by_all(command, in_turn=in_turn))
+        return set(await self._send_by_all(command, sequentially=sequentially))
 
-    async def _by_all(self, command: Callable[[Port], T], *, in_turn: bool = False) -> dict[DevNum, T]:
+    async def _send_by_all(
+        self, command: Callable[[ReservationPort], T], *, sequentially: bool = False
+    ) -> dict[DevNum, T]:
         """Send a command by each SCSI path, or once for an NVMe host. At least one path must answer."""
         paths = [path.dev for path in self.paths()]
         if self.nvme:
-            return dict.fromkeys(paths, await self.by_any(command))
+            return dict.fromkeys(paths, await self.send_by_any(command))
         answers: dict[DevNum, T] = {}
         errors: dict[DevNum, OSError] = {}
 
         async def ask(asked: list[DevNum]) -> None:
-            for group in [[dev] for dev in asked] if in_turn else [asked]:
-                outcomes = await most_answers((self.by(dev, command, wait_s(LOOK_S)) for dev in group), LOOK_S)
+            for group in [[dev] for dev in asked] if sequentially else [asked]:
+                outcomes = await prompt_answers(
+                    (self.send_by(dev, command, wait_s(ANSWER_S)) for dev in group), ANSWER_S
+                )
                 for dev, outcome in zip(group, outcomes, strict=True):
                     if isinstance(outcome, OSError):
                         errors[dev] = outcome
@@ -140,26 +144,27 @@ class LunPorts:
                 if isinstance(error, FileExistsError):
                     raise error
             if not answers:
-                raise _most_telling(errors.values())
+                raise _most_significant(errors.values())
 
         def in_transition() -> list[DevNum]:
-            return [dev for dev, error in errors.items() if dev not in answers and type(error) is NotNow]
+            return [dev for dev, error in errors.items() if dev not in answers and type(error) is StorageNotReady]
 
         async def ask_late_ones() -> None:
             await ask(in_transition())
             for dev in in_transition():
                 raise errors[dev]
 
-        await _when_ready(partial(ask, paths), LOOK_S)
+        await _retry_until_ready(partial(ask, paths), ANSWER_S)
         if in_transition():
-            with contextlib.suppress(NotNow):  # a map can do without such a path, but the caller may have named it
-                await until_ready(ask_late_ones, _MAP_PATH_S if self.maps() else wait_s(LOOK_S) / 2)
-        self._good = self._good if self._good in answers else min(answers)
+            # A map can do without such a path, but the caller may have named it.
+            with contextlib.suppress(StorageNotReady):
+                await retry_until_ready(ask_late_ones, _MAP_PATH_S if self.maps() else wait_s(ANSWER_S) / 2)
+        self._last_good_path = self._last_good_path if self._last_good_path in answers else min(answers)
         return answers
 
     async def rekey(self, path: DevNum, old: int, new: int) -> bool:
         persist = (await self.abilities()).can_persist
-        return await self.by(path, lambda port: port.rekey(old, new, persist=persist))
+        return await self.send_by(path, lambda port: port.rekey(old, new, persist=persist))
 
     async def first_with_key(self, paths: Collection[DevNum], key: int) -> DevNum:
         """Find one of these paths that has the key, as long as the caller of a request can wait."""
@@ -167,58 +172,60 @@ class LunPorts:
 
         async def ask(path: DevNum) -> DevNum:
             await self._await_answer(path)
-            if not await self.by(path, lambda port: port.rekey(key, key, persist=persist), wait_s(LOOK_S)):
+            if not await self.send_by(path, lambda port: port.rekey(key, key, persist=persist), wait_s(ANSWER_S)):
                 raise _no_path()
             return path
 
         asks = [partial(ask, path) for path in paths]
-        return await until_ready(partial(first_answer, asks, 0.0, lambda error: isinstance(error, OSError)))
+        return await retry_until_ready(partial(first_answer, asks, 0.0, lambda error: isinstance(error, OSError)))
 
-    async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
+    async def send_move(
+        self, command: Callable[[ReservationPort], T], among: Collection[DevNum], within_s: float = MOVE_S
+    ) -> T:
         """Have one of these paths execute a command that may move the reservation. If all are silent, it waits.
 
         Unless the port calls the command repeatable, it is sent again only after an answer that proves that it was not
         executed. If no path takes it, :func:`is_unexecuted` holds for the error.
         """
 
-        async def by_each() -> T | Inaccessible:
+        async def by_each() -> T | PathInaccessible:
             paths = [path.dev for path in self.paths() if path.dev in among]
-            if paths and all(map(self._silent, paths)):  # they may only be slower than the path that answered last
+            if paths and all(map(self._is_stalled, paths)):  # they may only be slower than the path that answered last
                 await first_answer([partial(self._await_answer, path) for path in paths], 0.0, lambda _: False)
             errors = []
-            for path in (each.dev for each in self.paths() if each.dev in among and not self._silent(each.dev)):
-                self._moving = path
+            for path in (each.dev for each in self.paths() if each.dev in among and not self._is_stalled(each.dev)):
+                self._last_move_path = path
                 try:
-                    return await self.by(path, command, wait_s(within_s))
+                    return await self.send_by(path, command, wait_s(within_s))
                 except OSError as error:
                     if not is_unexecuted(error):
                         raise
                     errors.append(error)
-            failed = _most_telling(errors)
-            if isinstance(failed, Inaccessible) and len(paths) < len(self.paths()):
+            failed = _most_significant(errors)
+            if isinstance(failed, PathInaccessible) and len(paths) < len(self.paths()):
                 return failed  # the LUN may have gone to one of the other paths for good, so waiting would not help
             raise failed
 
-        if isinstance(answer := await _when_ready(by_each, within_s), Inaccessible):
+        if isinstance(answer := await _retry_until_ready(by_each, within_s), PathInaccessible):
             raise answer
         return answer
 
     async def reset(self, among: Collection[DevNum]) -> None:
         """Reset the LUN by one of these paths. It waits for the resets of any number of other LUNs."""
 
-        def command(port: Port) -> None:
+        def command(port: ReservationPort) -> None:
             port.report()  # a port that refuses this need not take part in a reset: SPC-4 5.15.2.4
             try:
                 port.reset()
             except BlockingIOError as error:  # scsi_ioctl_block_when_processing_errors: nothing was sent
-                raise NotNow(errno.EAGAIN, "its adapter is busy with another reset") from error
+                raise StorageNotReady(errno.EAGAIN, "its adapter is busy with another reset") from error
             try:
                 port.report()
             except OSError as error:  # storage may well be busy after each reset, which is no reason for another
-                if isinstance(error, Inaccessible) or error.errno == errno.EINPROGRESS:
+                if isinstance(error, PathInaccessible) or error.errno == errno.EINPROGRESS:
                     raise
 
-        await self.move(command, among, ABORT_S)
+        await self.send_move(command, among, ABORT_S)
 
     async def await_quiet(self, among: Collection[DevNum]) -> set[DevNum]:
         """Wait until some of these paths have no pending command, and return those."""
@@ -232,16 +239,16 @@ class LunPorts:
                 raise OSError(errno.EBUSY, UNANSWERED)
             await asyncio.sleep(_POLL_S)
 
-    async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> bool:
+    async def unregister(self, keys: Collection[int], kind: ReservationType, spare: int) -> bool:
         """Remove these keys of this node, by one path: see ``ports.unregister``."""
         persist = (await self.abilities()).can_persist
 
-        def command(port: Port) -> bool:
+        def command(port: ReservationPort) -> bool:
             return commands.unregister(port, keys, kind, spare, persist=persist)
 
         # Only the same path may begin anew, because it may have the spare key by then.
-        paths = sorted((path.dev for path in self.paths()), key=self._silent)
-        return await self.move(command, paths if all(map(self._silent, paths)) else paths[:1])
+        paths = sorted((path.dev for path in self.paths()), key=self._is_stalled)
+        return await self.send_move(command, paths if all(map(self._is_stalled, paths)) else paths[:1])
 
     async def withdraw(self, keys: Collection[int]) -> None:
         """Remove these keys from the live paths that have them. Any other key of a path stays."""
@@ -249,88 +256,88 @@ class LunPorts:
             with contextlib.suppress(OSError):
                 await self.rekey(path.dev, key, 0)
 
-    async def by_any(self, command: Callable[[Port], T], last_s: float = LOOK_S) -> T:
+    async def send_by_any(self, command: Callable[[ReservationPort], T], last_s: float = ANSWER_S) -> T:
         """Send a command that may be repeated, until a path answers. The last path has at least ``last_s``."""
-        return await _when_ready(partial(self._by_first, command, last_s), last_s)
+        return await _retry_until_ready(partial(self._send_by_first, command, last_s), last_s)
 
-    async def _by_first(self, command: Callable[[Port], T], last_s: float) -> T:
+    async def _send_by_first(self, command: Callable[[ReservationPort], T], last_s: float) -> T:
         errors: list[OSError] = []
-        paths = sorted((path.dev for path in self.paths()), key=self._silent)
+        paths = sorted((path.dev for path in self.paths()), key=self._is_stalled)
         if not paths:
             raise _no_path()
-        live = [path for path in paths if not self._silent(path)]
+        live = [path for path in paths if not self._is_stalled(path)]
         limit = asyncio.timeout(None)
 
         async def ask(path: DevNum) -> T:
             await self._await_answer(path)
-            return await self.by(path, command, wait_s(last_s if [path] == live[-1:] else LOOK_S))
+            return await self.send_by(path, command, wait_s(last_s if [path] == live[-1:] else ANSWER_S))
 
-        def goes_on(error: BaseException) -> bool:
+        def should_continue(error: BaseException) -> bool:
             if not isinstance(error, OSError) or error.errno == errno.EEXIST:
                 return False
             errors.append(error)
             # A path whose port is being mapped anew may know no command, and the others do. Or the request goes on
             # with this answer, or asks again. So a hung path must leave it time.
-            if any(each.errno == errno.ENOTSUP or isinstance(each, NotNow) for each in errors):
+            if any(each.errno == errno.ENOTSUP or isinstance(each, StorageNotReady) for each in errors):
                 limit.reschedule(asyncio.get_running_loop().time() + _OTHERS_S)
             return True
 
         try:
             async with limit:
-                return await first_answer([partial(ask, path) for path in paths], LOOK_S, goes_on)
+                return await first_answer([partial(ask, path) for path in paths], ANSWER_S, should_continue)
         except OSError as error:
-            raise error if error.errno == errno.EEXIST else _most_telling(errors) from None
+            raise error if error.errno == errno.EEXIST else _most_significant(errors) from None
 
-    async def by(self, path: DevNum, command: Callable[[Port], T], within_s: float = LOOK_S) -> T:
+    async def send_by(self, path: DevNum, command: Callable[[ReservationPort], T], within_s: float = ANSWER_S) -> T:
         """Send a command by one path. It never overtakes an earlier one there."""
-        if self._silent(path):
+        if self._is_stalled(path):
             raise OSError(errno.EBUSY, UNANSWERED)
-        self._late.discard(path)
+        self._abandoned.discard(path)
 
         def send() -> T:
-            with commands.opened(self._disks, path) as port:
+            with commands.open_port(self._disks, path) as port:
                 return command(port)
 
         try:
             async with asyncio.timeout(within_s):
                 answer = await self._commands.run(str(path), send)
         except (TimeoutError, asyncio.CancelledError):
-            self._late.add(path)
+            self._abandoned.add(path)
             raise
-        self._good = path
+        self._last_good_path = path
         return answer
 
     async def _await_answer(self, path: DevNum) -> None:
-        if self._silent(path) and left_s():
+        if self._is_stalled(path) and remaining_s():
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(left_s()):
-                    await self._commands.answered(str(path))
+                async with asyncio.timeout(remaining_s()):
+                    await self._commands.wait_idle(str(path))
 
-    def _silent(self, path: DevNum) -> bool:
-        return path in self._late and self._commands.unanswered(str(path))
+    def _is_stalled(self, path: DevNum) -> bool:
+        return path in self._abandoned and self._commands.is_in_flight(str(path))
 
 
 def is_unexecuted(error: BaseException) -> bool:
-    """Tell whether an error proves that the storage has not executed a command that may move the reservation."""
-    return isinstance(error, NotNow) or is_down(error)
+    """Return True if an error proves that a command that may move the reservation was not executed."""
+    return isinstance(error, StorageNotReady) or is_down(error)
 
 
-async def _when_ready(ask: Callable[[], Awaitable[T]], own_s: float) -> T:
+async def _retry_until_ready(ask: Callable[[], Awaitable[T]], own_s: float) -> T:
     """Ask again until the caller's deadline. Without a caller, wait ``own_s`` for the storage, and not for a path."""
     if has_caller():
-        return await until_ready(ask)
+        return await retry_until_ready(ask)
     try:
         return await ask()
-    except NotNow:
-        return await until_ready(ask, own_s)
+    except StorageNotReady:
+        return await retry_until_ready(ask, own_s)
 
 
-def _most_telling(errors: Iterable[OSError]) -> OSError:
-    """Pick the error that speaks for the LUN, of those of its paths. Of equal ones, that is the last."""
+def _most_significant(errors: Iterable[OSError]) -> OSError:
+    """Pick the error that represents the LUN, from those of its paths. Of equal ones, that is the last."""
 
     def rank(error: OSError) -> tuple[bool, ...]:
-        has_failed = not (passes(error) or is_down(error) or isinstance(error, TimeoutError))
-        return type(error) is NotNow, error.errno == errno.ENOTSUP, has_failed, passes(error)
+        has_failed = not (is_transient(error) or is_down(error) or isinstance(error, TimeoutError))
+        return type(error) is StorageNotReady, error.errno == errno.ENOTSUP, has_failed, is_transient(error)
 
     return max(reversed(list(errors)), key=rank, default=_no_path())
 

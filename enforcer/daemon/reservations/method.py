@@ -19,10 +19,10 @@ from enforcer.storage.reservations import targets
 _WWN_OF_LIO = "wwn-0x6001405"
 
 
-class Method(NamedTuple):
+class EvictionMethod(NamedTuple):
     """The facts that decide the commands, and a clause that gives the evidence."""
 
-    why: str
+    reason: str
     lio: bool = False
     passed_through: bool = False  # a hypervisor may answer a reset by itself, as QEMU does
 
@@ -31,13 +31,15 @@ class Method(NamedTuple):
         return Eviction.RESET if self.lio and not self.passed_through else Eviction.ABORT
 
 
-def choose(setting: Eviction, lun: str, root: Path, disks: Sequence[str]) -> Method:
-    """Choose for a SCSI LUN. ``disks``: the names of its paths."""
+def choose_method(setting: Eviction, lun: str, root: Path, disks: Sequence[str]) -> EvictionMethod:
+    """Choose the eviction method for a SCSI LUN. ``disks`` are the names of its paths."""
     if setting is not Eviction.AUTO:
-        return Method("reservation_eviction in [lost] says so", lio=setting is Eviction.RESET)
-    signs = (targets.sign_of_lio(root, name) for name in disks)
+        return EvictionMethod("reservation_eviction in [lost] says so", lio=setting is Eviction.RESET)
+    signs = (targets.lio_evidence(root, name) for name in disks)
     sign = "its WWN" if lun.startswith(_WWN_OF_LIO) else next(filter(None, signs), "")
-    why = f"{sign} shows that the storage is LIO" if sign else "nothing shows that the storage is LIO"
+    reason = f"{sign} shows that the storage is LIO" if sign else "nothing shows that the storage is LIO"
     if any(targets.is_passed_through(root, name) for name in disks):
-        return Method(f"{why}, and a hypervisor may answer a reset by itself", bool(sign), passed_through=True)
-    return Method(why, bool(sign))
+        return EvictionMethod(
+            f"{reason}, and a hypervisor may answer a reset by itself", bool(sign), passed_through=True
+        )
+    return EvictionMethod(reason, bool(sign))

@@ -11,23 +11,25 @@ from enforcer.linux.files import room
 from enforcer.model.findings import Finding, finding
 
 
-def of_run(run_dir: Path) -> list[Finding]:
-    lack = room.shortage(run_dir)
+def run_dir_findings(run_dir: Path) -> list[Finding]:
+    lack = room.predict_space_error(run_dir)
     if lack is None:
         return []
-    said = f"{run_dir} has no room ({lack.strerror}): new leases may promise no takeover, and a daemon may not restart"
-    return [finding("run-full", "", said, _make_room(run_dir))]
+    message = (
+        f"{run_dir} has no room ({lack.strerror}): new leases may promise no takeover, and a daemon may not restart"
+    )
+    return [finding("run-full", "", message, _free_space_remedy(run_dir))]
 
 
-def of_audit_log(log: AuditLog, log_dir: Path) -> list[Finding]:
-    if why := log.why_losing():
-        return [finding("audit-log-loses", "", f"the audit log loses records: {why}", _make_room(log_dir))]
+def audit_log_findings(log: AuditLog, log_dir: Path) -> list[Finding]:
+    if why := log.loss_reason():
+        return [finding("audit-log-loses", "", f"the audit log loses records: {why}", _free_space_remedy(log_dir))]
     if log.is_overflowing:
-        said = "the audit log loses records: it has filled two files since its last rotation"
+        message = "the audit log loses records: it has filled two files since its last rotation"
         remedy = "end the flood that enforcer log shows, then: logrotate --force /etc/logrotate.d/mount-enforcer"
-        return [finding("audit-log-loses", "", said, remedy)]
+        return [finding("audit-log-loses", "", message, remedy)]
     return []
 
 
-def _make_room(directory: Path) -> str:
+def _free_space_remedy(directory: Path) -> str:
     return f"make room there; to see what is full: df --output=target,pcent,ipcent {quote(str(directory))}"

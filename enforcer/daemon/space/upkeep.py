@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Prepares the daemon's directories whenever there is room. Each has its own loop, because its disk may hang."""
+"""Prepare the daemon's directories whenever there is space.
+
+Each has its own loop, because its disk may hang.
+"""
 
 from __future__ import annotations
 
@@ -15,27 +18,30 @@ _EVERY_S = 63.0  # a multiple of the other loops' periods
 
 
 async def create(directory: Path) -> None:
-    """Create a directory for which the start had no room."""
-    await _until_done(lambda: directory.mkdir(mode=0o750, parents=True, exist_ok=True))
+    """Create a directory for which the start had no space."""
+    await _retry_until_done(lambda: directory.mkdir(mode=0o750, parents=True, exist_ok=True))
 
 
 async def keep_reserve(directory: Path) -> None:
     """Fill the reserve of a directory, and again after it was drawn on. It runs for ever."""
     while True:
-        await _until_done(partial(_fill, directory))
+        await _retry_until_done(partial(_fill, directory))
         await tick(_EVERY_S)
 
 
 def _fill(directory: Path) -> None:
-    """Raises OSError, also if the spares would take the last room from files that are needed now."""
-    if lack := room.shortage(directory, besides=(reserve.SPARES, reserve.SPARES * reserve.SPARE_BYTES)):
+    """Fill the reserve.
+
+    Raises OSError, also if the spares would take the last space from files that are needed now.
+    """
+    if lack := room.predict_space_error(directory, extra=(reserve.SPARES, reserve.SPARES * reserve.SPARE_BYTES)):
         raise lack
     reserve.fill(directory)
 
 
-async def _until_done(work: Callable[[], None]) -> None:
+async def _retry_until_done(work: Callable[[], None]) -> None:
     while True:
         try:
             return await asyncio.to_thread(work)
         except OSError:
-            await tick(room.AGAIN_S)
+            await tick(room.RETRY_S)

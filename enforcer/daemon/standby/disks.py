@@ -10,26 +10,26 @@ from collections.abc import Iterable, Sequence
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_names import DRBD, GIVEN
-from enforcer.daemon.standby.stacks import HeldStack
+from enforcer.daemon.standby.stacks import PeerStack
 from enforcer.model.disks.disk_content import is_content_name
-from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.disks.volumes import is_volume, volume_name
-from enforcer.model.findings import some
+from enforcer.model.findings import format_names
 from enforcer.model.lease import Lease
-from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.model.obstacles import Obstacle, ObstacleCause
+from enforcer.policy.match import MatchResult, match_device, rules_for_device
 from enforcer.storage import paths, sysfs
 from enforcer.storage.disk_access import DiskAccess
 
 
-def ways_to(devices: Devices, lease: Lease) -> list[Device]:
+def devices_for_lease(devices: Devices, lease: Lease) -> list[Device]:
     """List the topmost devices that are a leased resource here, or else those that it lies in.
 
     There are several if the paths to a LUN have no multipath map, or if a volume group is leased whole.
     """
-    for whole in reversed(lease.resource.wholes()):
-        if found := devices.catalogue.exactly(whole):
+    for whole in reversed(lease.resource.with_ancestors()):
+        if found := devices.catalogue.with_resource(whole):
             below = {dev for device in found for dev in device.below}
             tops = [device for device in found if device.dev not in below]
             volume = lease.facts.get("volume")
@@ -38,37 +38,43 @@ def ways_to(devices: Devices, lease: Lease) -> list[Device]:
 
 
 class StackDisks:
-    """Goes by sysfs, and by what the holder has published. It sends no command to a disk."""
+    """Checks the disks of another node's stack on this node.
+
+    It goes by sysfs, and by what the holder has published. It sends no command to a disk.
+    """
 
     def __init__(self, node: str, devices: Devices, policy: CurrentPolicy, disks: DiskAccess) -> None:
         self._node, self._devices, self._policy, self._disks = node, devices, policy, disks
 
-    async def obstacle(self, stack: HeldStack, seen: Sequence[tuple[Lease, list[Device]]]) -> Obstacle | None:
+    async def obstacle(self, stack: PeerStack, seen: Sequence[tuple[Lease, list[Device]]]) -> Obstacle | None:
         """Name the first fault. ``seen``: the leases whose LUNs this node has, each with its devices."""
-        if any(self._is_prepared(device) for _, ways in seen for device in ways):
+        if any(self._is_prepared(device) for _, candidates in seen for device in candidates):
             return None  # the rule's steps attach the disks
         neighbours = self._devices.other_nodes.names.neighbours or ()
-        holder = next((each.published for each in neighbours if each.node == stack.holder), Published(frozenset()))
+        holder = next((each.published for each in neighbours if each.node == stack.holder), PublishedFacts(frozenset()))
         if missing := _missing_luns(stack, {lease.resource.lun for lease, _ in seen}, holder):
-            why = f"its stack also lies on {some(missing)}, which {self._node} does not see"
-            remedy = f"map {some(missing)} to {self._node}, and scan for it there"
-            return Obstacle.to(seen[0][0], Cause.DISK, why, remedy)
-        for lease, ways in seen:
-            if fault := self._of_size(lease, ways[0], holder) or await self._of_paths(lease, ways):
-                return Obstacle.to(lease, Cause.DISK, *fault)
+            reason = f"its stack also lies on {format_names(missing)}, which {self._node} does not see"
+            remedy = f"map {format_names(missing)} to {self._node}, and scan for it there"
+            return Obstacle.for_lease(seen[0][0], ObstacleCause.DISK, reason, remedy)
+        for lease, candidates in seen:
+            if fault := self._size_fault(lease, candidates[0], holder) or await self._path_fault(lease, candidates):
+                return Obstacle.for_lease(lease, ObstacleCause.DISK, *fault)
         return None
 
     def _is_prepared(self, device: Device) -> bool:
-        rules = rules_about_device(self._policy.now, device)
-        return any(rule.prepare and match_device(rule, device) is not Answer.NO for rule in rules)
+        rules = rules_for_device(self._policy.now, device)
+        return any(rule.prepare and match_device(rule, device) is not MatchResult.NO for rule in rules)
 
-    def _of_size(self, lease: Lease, device: Device, holder: Published) -> tuple[str, str] | None:
-        """A first use makes the kernel read a changed partition table, but it cannot do that for a multipath map."""
+    def _size_fault(self, lease: Lease, device: Device, holder: PublishedFacts) -> tuple[str, str] | None:
+        """Return the reason and remedy if the size or the partition differs here.
+
+        A first use makes the kernel read a changed partition table, but it cannot do that for a multipath map.
+        """
         resource, node = lease.resource, self._node
         ours, theirs = (each.disks.get(resource.lun) for each in (self._devices.publication.published(), holder))
         if ours and theirs and 0 < ours.size_bytes < theirs.size_bytes:
-            why = f"it has {theirs.size_bytes} bytes on {lease.holder.node}, but only {ours.size_bytes} on {node}"
-            return why, f"scan its size again on {node}, and resize its multipath map if it has one"
+            reason = f"it has {theirs.size_bytes} bytes on {lease.holder.node}, but only {ours.size_bytes} on {node}"
+            return reason, f"scan its size again on {node}, and resize its multipath map if it has one"
         if not resource.path or is_volume(resource):
             return None
         if resource not in device.resources:
@@ -85,21 +91,24 @@ class StackDisks:
             return f"this partition has another size or place on {node}", f"on {node}: kpartx -u {whole.path}"
         return None
 
-    async def _of_paths(self, lease: Lease, ways: Sequence[Device]) -> tuple[str, str] | None:
-        disks = [each.dev for each in self._devices.catalogue.beside_volumes(lease.resource.lun) if not each.below]
-        if await asyncio.to_thread(self._is_reachable, disks, ways):
+    async def _path_fault(self, lease: Lease, candidates: Sequence[Device]) -> tuple[str, str] | None:
+        disks = [each.dev for each in self._devices.catalogue.non_volumes_on(lease.resource.lun) if not each.below]
+        if await asyncio.to_thread(self._is_reachable, disks, candidates):
             return None
         return f"it has no live path on {self._node}", f"repair the paths from {self._node} to the storage"
 
-    def _is_reachable(self, disks: Sequence[DevNum], ways: Iterable[Device]) -> bool:
-        """A disk that is offline fails I/O, and a map or a namespace without a path may queue it. DRBD has no disks."""
+    def _is_reachable(self, disks: Sequence[DevNum], candidates: Iterable[Device]) -> bool:
+        """Return True if a disk runs and one of the devices has a path.
+
+        A disk that is offline fails I/O, and a map or a namespace without a path may queue it. DRBD has no disks.
+        """
         with contextlib.suppress(sysfs.Unreadable):
-            if disks and not any(paths.runs(f"{sysfs.link_of(self._disks.root, dev)}/device") for dev in disks):
+            if disks and not any(paths.is_running(f"{sysfs.link_of(self._disks.root, dev)}/device") for dev in disks):
                 return False
-        return any(paths.no_path(self._disks, device.dev) is None for device in ways)
+        return any(paths.find_no_path(self._disks, device.dev) is None for device in candidates)
 
 
-def _missing_luns(stack: HeldStack, seen: set[str], holder: Published) -> list[str]:
+def _missing_luns(stack: PeerStack, seen: set[str], holder: PublishedFacts) -> list[str]:
     """List the LUNs of a stack that only its holder sees.
 
     A disk may be leased under two names, of which this node knows only one. DRBD lies on other disks on each node.

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Puts the use of another node before the stages that would judge it here. None of those asks the store or a disk."""
+"""Run another node's use through the stages that would judge it here.
+
+None of those asks the store or a disk.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,15 @@ from typing import NamedTuple
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.requests.callers import SYSCALLS
-from enforcer.daemon.requests.request import Entry, Request, Stage
+from enforcer.daemon.requests.request import AskEntry, Request, Stage
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.disks.resource import Device, UseKind
 from enforcer.model.intent import Caller, Effect, Verdict
 from enforcer.model.lease import Lease
 from enforcer.model.mounted import GuardedMount
-from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.policy.match import ON_A_DEVICE, any_mask
+from enforcer.model.obstacles import Obstacle, ObstacleCause
+from enforcer.policy.match import ON_A_DEVICE, any_mask_matches
 from enforcer.policy.rule import ANYBODY, Match
 from enforcer.policy.rules import Policy, RuleMode, RuleVerdict
 
@@ -28,8 +31,11 @@ _Widen = Callable[[Match], Match]
 _SWAPON = next(number for number, name in SYSCALLS.items() if name == "swapon")
 
 
-class _Use(NamedTuple):
-    """What a holder does with a disk. ``is_guess``: it has not said, so no type and no mount point counts."""
+class _HolderUse(NamedTuple):
+    """A holder's use of a disk.
+
+    With ``is_guess``, the holder has not published it, so no type and no mount point counts.
+    """
 
     kind: UseKind
     fstype: str = ""
@@ -39,7 +45,10 @@ class _Use(NamedTuple):
 
 
 class DryRun:
-    """``outdated``: the stage for outdated stacks. ``mounts_of(lease)``: what its holder has mounted there."""
+    """Judges a made-up request for another node's use.
+
+    ``outdated``: the stage for outdated stacks. ``mounts_of(lease)``: what its holder has mounted there.
+    """
 
     def __init__(
         self,
@@ -54,12 +63,12 @@ class DryRun:
         self._policy_of_stages = policy.now
         self._stages: dict[_Widen, PolicyStage] = {}
 
-    async def obstacle(self, lease: Lease, ways: Sequence[Device]) -> Obstacle | None:
-        """Judge the holder's use of a resource on each way to it. One way that works is enough."""
-        found = [await self._on(device, lease) for device in ways]
-        return Obstacle.to(lease, *found[0]) if found[0] and all(found) else None
+    async def obstacle(self, lease: Lease, candidates: Sequence[Device]) -> Obstacle | None:
+        """Judge the holder's use of a resource on each candidate device. One that works is enough."""
+        found = [await self._judge_device(device, lease) for device in candidates]
+        return Obstacle.for_lease(lease, *found[0]) if found[0] and all(found) else None
 
-    async def _on(self, device: Device, lease: Lease) -> tuple[Cause, str, str] | None:
+    async def _judge_device(self, device: Device, lease: Lease) -> tuple[ObstacleCause, str, str] | None:
         if self._devices.other_nodes.facts(device, "").may_prove_private or device.late:
             return None  # a caller would wait for that
         use = _use_of(lease, device)
@@ -69,24 +78,24 @@ class DryRun:
             return refusal
         # A lease tells only of its first use, which may have been the fsck before a mount.
         may_be_mounted = lease.resource in device.resources and (use.is_guess or use.kind is not UseKind.MOUNT)
-        if may_be_mounted and await self._refusal(device, _Use(UseKind.MOUNT)):
+        if may_be_mounted and await self._refusal(device, _HolderUse(UseKind.MOUNT)):
             for mount in await self._mounts_of(lease):
                 target = next(iter(mount.targets), "")
-                if refusal := await self._refusal(device, _Use(UseKind.MOUNT, mount.fstype, target)):
+                if refusal := await self._refusal(device, _HolderUse(UseKind.MOUNT, mount.fstype, target)):
                     return refusal
         return None
 
-    async def _refusal(self, device: Device, use: _Use) -> tuple[Cause, str, str] | None:
+    async def _refusal(self, device: Device, use: _HolderUse) -> tuple[ObstacleCause, str, str] | None:
         request, node = _request(device, use), self._node
         if verdict := await self._policy_stage(use).decide(request):
             is_refused = verdict.effect is Effect.REFUSE
-            return (Cause.POLICY, f"on {node}, {verdict.reason}", self._remedy(verdict)) if is_refused else None
+            return (ObstacleCause.POLICY, f"on {node}, {verdict.reason}", self._remedy(verdict)) if is_refused else None
         if request.decision.mode is RuleMode.AUDIT:
             return None
         if verdict := await self._outdated(request):
-            return Cause.OUTDATED, f"a stack on it is outdated on {node}", f"on {node}, {verdict.remedy}"
+            return ObstacleCause.OUTDATED, f"a stack on it is outdated on {node}", f"on {node}, {verdict.remedy}"
         objection = self._devices.other_nodes.names.objection(device)
-        return objection and (Cause.POLICY, *objection)
+        return objection and (ObstacleCause.POLICY, *objection)
 
     def _remedy(self, refusal: Verdict) -> str:
         rule = self._policy.now.rule(refusal.rule)
@@ -97,18 +106,18 @@ class DryRun:
             return f"on {self._node}: {refusal.remedy or 'enforcer doctor'}"
         return f"add a rule for it {reload}"
 
-    def _policy_stage(self, use: _Use) -> PolicyStage:
+    def _policy_stage(self, use: _HolderUse) -> PolicyStage:
         policy = self._policy.now
         if policy is not self._policy_of_stages:
             self._policy_of_stages, self._stages = policy, {}
         widen = _any_mount if use.is_guess else _any_executable if use.caller else _any_caller
         if widen not in self._stages:
-            self._stages[widen] = PolicyStage(CurrentPolicy(_at_best(policy, widen)), self._devices, tools=None)
+            self._stages[widen] = PolicyStage(CurrentPolicy(_most_permissive(policy, widen)), self._devices, tools=None)
         return self._stages[widen]
 
 
 def _any_executable(match: Match) -> Match:
-    """A lease names all of its caller but that."""
+    """Widen a match to any executable, the only fact about its caller that a lease lacks."""
     return replace(match, subject=replace(match.subject, exe=None))
 
 
@@ -117,36 +126,39 @@ def _any_caller(match: Match) -> Match:
 
 
 def _any_mount(match: Match) -> Match:
-    """A rule that names only types without a device, such as NFS, must not come to mean every disk."""
-    is_for_disks = match.needs_device or not match.fstype or any_mask(match.fstype, ON_A_DEVICE)
+    """Widen a match to any caller, type and mount point.
+
+    A rule that names only types without a device, such as NFS, must not come to mean every disk.
+    """
+    is_for_disks = match.needs_device or not match.fstype or any_mask_matches(match.fstype, ON_A_DEVICE)
     return replace(match, subject=ANYBODY, fstype=(), target=()) if is_for_disks else match
 
 
-def _at_best(policy: Policy, widen: _Widen) -> Policy:
+def _most_permissive(policy: Policy, widen: _Widen) -> Policy:
     """Widen the rules that may grant the use its lease. Leave out the others, if they are for some callers or uses."""
     rules = []
     for rule in policy.rules:
         match = widen(rule.match)
         if rule.verdict is not RuleVerdict.REFUSE and rule.mode is not RuleMode.OFF:
             rules.append(rule if match == rule.match else replace(rule, match=match))
-        elif match == rule.match and match.subject.empty:
+        elif match == rule.match and match.subject.is_empty:
             rules.append(rule)
     return policy if tuple(rules) == policy.rules else replace(policy, rules=tuple(rules))
 
 
-def _use_of(lease: Lease, device: Device) -> _Use:
+def _use_of(lease: Lease, device: Device) -> _HolderUse:
     if lease.resource not in device.resources:
-        return _Use(UseKind.DM_LOAD)  # the volume is not active here
+        return _HolderUse(UseKind.DM_LOAD)  # the volume is not active here
     facts = lease.facts
     with contextlib.suppress(KeyError, ValueError):
         caller = Caller(0, 0, int(facts["uid"]), facts["comm"], cgroup="/", unit=facts.get("unit", ""))
-        return _Use(UseKind(facts["kind"]), facts.get("fstype", ""), facts.get("target", ""), caller)
-    return _Use(UseKind.MOUNT, is_guess=True)
+        return _HolderUse(UseKind(facts["kind"]), facts.get("fstype", ""), facts.get("target", ""), caller)
+    return _HolderUse(UseKind.MOUNT, is_guess=True)
 
 
-def _request(device: Device, use: _Use) -> Request:
+def _request(device: Device, use: _HolderUse) -> Request:
     """Make the request of a caller that does not exist."""
-    entry = Entry(
+    entry = AskEntry(
         op=_OPS.get(use.kind, Op.FILE_OPEN),
         number=0,
         tid=0,
@@ -166,5 +178,5 @@ def _request(device: Device, use: _Use) -> Request:
         target=use.target.encode(errors="replace"),
     )
     request = Request(entry, 0, 0, use.caller or Caller(0, 0, 0, ""), None)
-    request.found = replace(request.found, device=device, problem=device.problem)
+    request.resolved = replace(request.resolved, device=device, problem=device.problem)
     return request

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells what the holder of a lease has mounted on it, as far as the store has a board of mounts."""
+"""Find what the holder of a lease has mounted on it, if the store has a board of mounts."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ _BOARD_S = 5.0
 
 
 class HolderMounts:
-    """Reads the board at the first question after :meth:`forget`. A failed read leaves what was known."""
+    """Reads the board at the first query after :meth:`invalidate`. A failed read keeps the old data."""
 
     def __init__(self, board: MountBoard | None) -> None:
         self._board = board
         self._is_read = False
         self._mounts: dict[tuple[str, str], list[GuardedMount]] = {}  # by boot and resource
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         self._is_read = False
 
-    async def on(self, lease: Lease) -> list[GuardedMount]:
+    async def mounts_of(self, lease: Lease) -> list[GuardedMount]:
         if self._board is not None and not self._is_read:
             self._is_read = True
             with contextlib.suppress(EnforcerError, TimeoutError):
                 async with asyncio.timeout(_BOARD_S):
-                    nodes = await self._board.read()
+                    nodes = await self._board.read_mounts()
                 self._mounts = {}
                 for node in nodes.values():
                     for mount in node.mounts:

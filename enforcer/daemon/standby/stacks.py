@@ -14,7 +14,7 @@ from enforcer.model.lease import TAKEN_OVER, HeldLease, Lease
 
 
 @dataclass(frozen=True, slots=True)
-class HeldStack:
+class PeerStack:
     """The leases of one grant, or of one pool. Two are equal if they have the same grants."""
 
     holder: str
@@ -22,7 +22,7 @@ class HeldStack:
     leases: tuple[Lease, ...] = field(compare=False)
 
 
-def held_by_others(leases: Iterable[HeldLease], node: str) -> list[HeldStack]:
+def held_by_others(leases: Iterable[HeldLease], node: str) -> list[PeerStack]:
     """List the stacks that other nodes write to, without those that this node has too, as in a hand-over."""
     writers = [held.lease for held in leases if held.liveness not in TAKEN_OVER and _is_for_writing(held.lease)]
     mine = {lease.resource for lease in writers if lease.holder.node == node}
@@ -31,7 +31,7 @@ def held_by_others(leases: Iterable[HeldLease], node: str) -> list[HeldStack]:
         grant = min(pools_in(lease.facts), default=None) or lease.use  # md takes one member after the other
         stacks.setdefault((lease.holder.node, grant), []).append(lease)
     return [
-        HeldStack(holder, tuple((x.resource, x.token, x.guarantee) for x in found), tuple(found))
+        PeerStack(holder, tuple((x.resource, x.token, x.guarantee) for x in found), tuple(found))
         for (holder, _), found in stacks.items()
     ]
 

@@ -8,40 +8,45 @@ from shlex import quote
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.lvm.comparison import plain_volume
-from enforcer.daemon.lvm.idle_maps import Left
-from enforcer.daemon.lvm.old_maps import Behind
-from enforcer.daemon.standby.stacks import HeldStack
+from enforcer.daemon.lvm.idle_maps import StuckMap
+from enforcer.daemon.lvm.old_maps import StaleMap
+from enforcer.daemon.standby.stacks import PeerStack
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.disks.volumes import VOLUME
-from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.obstacles import Obstacle, ObstacleCause
 from enforcer.storage.identity import names
 from enforcer.storage.lvm import tables
 
 
 class StuckMaps:
-    """Goes by the last reload that was tried, and reads no disk. ``are_copies``: a rule calls these LUNs so."""
+    """Finds stuck maps from the last reload that was tried, and reads no disk.
+
+    ``are_copies`` is True if a rule calls these LUNs copies.
+    """
 
     def __init__(
         self,
         node: str,
         devices: Catalogue,
-        stuck: Callable[[], Mapping[DevNum, Left]],
+        stuck: Callable[[], Mapping[DevNum, StuckMap]],
         are_copies: Callable[[Collection[ResourceId]], bool],
     ) -> None:
         self._node, self._devices, self._stuck, self._are_copies = node, devices, stuck, are_copies
 
-    def obstacle(self, stack: HeldStack) -> Obstacle | None:
+    def obstacle(self, stack: PeerStack) -> Obstacle | None:
         """Name the first such map. The LUN of a lease does not tell, because the volume may have left the map's."""
         for dev, left in self._stuck().items():
             known, volumes = self._devices.known.get(dev), _volumes_of(left.behind)
             for lease in (each for each in stack.leases if volumes.intersection(each.resource.path)):
                 if known and self._are_copies(known.device.resources) is self._are_copies([lease.resource]):
-                    why, remedy = self._words(left)
-                    said = f"the map of {left.behind.table.name} on {self._node} cannot follow its group, because {why}"
-                    return Obstacle.to(lease, Cause.MAP, said, remedy)
+                    reason, remedy = self._reason_and_remedy(left)
+                    message = (
+                        f"the map of {left.behind.table.name} on {self._node} cannot follow its group, because {reason}"
+                    )
+                    return Obstacle.for_lease(lease, ObstacleCause.MAP, message, remedy)
         return None
 
-    def _words(self, left: Left) -> tuple[str, str]:
+    def _reason_and_remedy(self, left: StuckMap) -> tuple[str, str]:
         (table, seen), node = left.behind, self._node
         if not seen.complete:
             return (
@@ -60,10 +65,10 @@ class StuckMaps:
         return "its reload has failed", f"for the cause, on {node}: journalctl -u enforcerd"
 
 
-def _volumes_of(behind: Behind) -> set[str]:
+def _volumes_of(behind: StaleMap) -> set[str]:
     """List what leases call the volume of a map, the volume that has its name now, and the parts of both."""
     table, uuids = behind.table, {behind.table.uuid.lv}
-    for group in behind.seen.states[:1]:
+    for group in behind.snapshot.states[:1]:
         meant = (group.by_uuid.get(table.uuid.lv), group.volumes.get(table.volume))
         if group.uuid == table.uuid.vg or group.name == table.group:
             uuids.update(part.uuid for volume in filter(None, meant) for part in group.parts(volume))

@@ -11,12 +11,12 @@ from enforcer.daemon.reservations.hidden_paths import Unreservable
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import LunPorts
 from enforcer.daemon.reservations.membership import Membership
-from enforcer.daemon.reservations.named import is_named
+from enforcer.daemon.reservations.named import is_configured
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.findings import finding, ranked
+from enforcer.model.findings import finding, rank_findings
 from enforcer.model.lease import Guarantee, Lease
-from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.obstacles import Obstacle, ObstacleCause
 from enforcer.model.reservations.roster import boot_of
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
@@ -28,8 +28,11 @@ _UNFIT_NS = 2 * SECOND_NS  # so that the next check asks again
 _RESTART = "enforcer drain && systemctl restart enforcer-keeper enforcerd"
 
 
-class Takeovers:
-    """It asks the storage only for its reservation and its abilities. ``accept()``: that key of the settings."""
+class TakeoverCheck:
+    """Checks that this node could take a lease over.
+
+    It asks the storage only for its reservation and its abilities. ``accept()`` returns that key of the settings.
+    """
 
     def __init__(
         self,
@@ -47,71 +50,83 @@ class Takeovers:
         self._answers: dict[tuple[object, ...], tuple[str, int]] = {}  # of the storage, and until when each counts
 
     def forget_old(self) -> None:
-        """Call this before each series of checks. Within one, hundreds of volumes on a LUN share an answer."""
+        """Drop the storage's expired answers; call it before each series of checks.
+
+        Within one, hundreds of volumes on a LUN share an answer.
+        """
         self._answers = {key: answer for key, answer in self._answers.items() if boot_ns() < answer[1]}
 
     async def obstacle(self, lease: Lease) -> Obstacle | None:
-        """Tell why the disk would stay leased after its holder's death, although a setting should free it."""
+        """Return why the disk would stay leased after its holder's death, despite the settings."""
         if lease.mode is not Mode.EX or not self._is_enforced(lease.resource):
             return None
-        found = await self._of_reserved(lease) if lease.guarantee is Guarantee.RESERVATION else self._of_other(lease)
-        return found and Obstacle.to(lease, *found)
+        found = (
+            await self._check_reserved(lease)
+            if lease.guarantee is Guarantee.RESERVATION
+            else self._check_unreserved(lease)
+        )
+        return found and Obstacle.for_lease(lease, *found)
 
     def _is_enforced(self, resource: ResourceId) -> bool:
         devices = self._devices
         guards = (
-            devices.known[x.dev].guarding for whole in resource.wholes() for x in devices.catalogue.exactly(whole)
+            devices.known[x.dev].guarding
+            for whole in resource.with_ancestors()
+            for x in devices.catalogue.with_resource(whole)
         )
-        return any(each.guarded for each in guards) and not devices.catalogue.watched(resource.lun)
+        return any(each.guarded for each in guards) and not devices.catalogue.is_audited(resource.lun)
 
     def _is_named(self, lease: Lease) -> bool:
-        return self._reservations.wanted and is_named(self._devices, self._reserved, lease.resource.lun)
+        return self._reservations.is_enabled and is_configured(self._devices, self._reserved, lease.resource.lun)
 
-    async def _of_reserved(self, lease: Lease) -> tuple[Cause, str, str] | None:
+    async def _check_reserved(self, lease: Lease) -> tuple[ObstacleCause, str, str] | None:
         node, holder = self._node, lease.holder.node
         if not self._is_named(lease):
-            why = f"{holder} has reserved it, but reservation in [lost] on {node} does not name it"
-            return Cause.EVICTION, why, f"add it there; then, when it suits you, on {node}: {_RESTART}"
+            reason = f"{holder} has reserved it, but reservation in [lost] on {node} does not name it"
+            return ObstacleCause.EVICTION, reason, f"add it there; then, when it suits you, on {node}: {_RESTART}"
         lun, shared = lease.resource.lun, bool(lease.resource.path)
-        key = lun, shared, *(each.dev for each in self._devices.catalogue.beside_volumes(lun))
+        key = lun, shared, *(each.dev for each in self._devices.catalogue.non_volumes_on(lun))
         if key not in self._answers:
-            why = await self._against_eviction(lun, shared)
-            self._answers[key] = why, boot_ns() + _UNFIT_NS if why else (boot_ns() // EVERY_NS + 1) * EVERY_NS
-        why = self._answers[key][0]
+            reason = await self._eviction_problem(lun, shared)
+            self._answers[key] = reason, boot_ns() + _UNFIT_NS if reason else (boot_ns() // EVERY_NS + 1) * EVERY_NS
+        reason = self._answers[key][0]
         remedy = f"correct that on {node}; to check it there: enforcer doctor"
-        return (Cause.EVICTION, f"{node} could not evict {holder}: {why}", remedy) if why else None
+        return (ObstacleCause.EVICTION, f"{node} could not evict {holder}: {reason}", remedy) if reason else None
 
-    async def _against_eviction(self, lun: str, shared: bool) -> str:
-        """The membership is one of its own, so that nothing here changes what a request finds."""
+    async def _eviction_problem(self, lun: str, shared: bool) -> str:
+        """Return why this node could not evict on a LUN, or "".
+
+        It uses a membership of its own, so that nothing here changes what a request finds.
+        """
         reservations, ports = self._reservations, LunPorts(lun, self._devices.catalogue, self._disks)
         member = Membership(ports, reservations.rosters, boot_of(reservations.me), self._reserved, lambda: False)
         try:
-            why = await reservations.fitness.against(
-                member, ports.kind(shared=shared), volatile=self._reserved.volatile
+            reason = await reservations.fitness.reason_unfit(
+                member, ports.reservation_type(shared=shared), volatile=self._reserved.volatile
             )
         except EnforcerError as error:
             return str(error)
-        return why or (Unreservable.HIDDEN_PATHS if member.hidden_paths.found else "")
+        return reason or (Unreservable.HIDDEN_PATHS if member.hidden_paths.found else "")
 
-    def _of_other(self, lease: Lease) -> tuple[Cause, str, str] | None:
+    def _check_unreserved(self, lease: Lease) -> tuple[ObstacleCause, str, str] | None:
         node, holder = self._node, lease.holder.node
         lost, agents = self._settings.lost, self._settings.fencing.nodes
         if lease.guarantee is not Guarantee.NONE:
             return None
         again = f"then, when it suits you, unmount it there, and run: {_RESTART}"
         if self._is_named(lease):
-            why = f"{node} counts on a reservation, but the lease of {holder} has none"
+            reason = f"{node} counts on a reservation, but the lease of {holder} has none"
             remedy = f"see enforcer status on {holder}, or add it to reservation in [lost] on {holder}; {again}"
-            return Cause.RESERVATION, why, remedy
+            return ObstacleCause.RESERVATION, reason, remedy
         if lost.cut_s or lost.watchdog:
-            why = f"{node} counts on self-fencing, but the lease of {holder} promises none"
+            reason = f"{node} counts on self-fencing, but the lease of {holder} promises none"
             remedy = f"correct cut, watchdog or hypervisor_pauses in [lost] on {holder}; {again}"
-            return Cause.SELF_FENCING, why, remedy
+            return ObstacleCause.SELF_FENCING, reason, remedy
         if (
             agents
             and holder not in agents
-            and not ranked([finding("peer-without-agent", holder)], self._accept())[0].accepted
+            and not rank_findings([finding("peer-without-agent", holder)], self._accept())[0].accepted
         ):
             remedy = f"add a table for {holder} below [fencing] on {node}, then there: systemctl restart enforcerd"
-            return Cause.AGENT, f"{node} has no fence agent for {holder}", remedy
+            return ObstacleCause.AGENT, f"{node} has no fence agent for {holder}", remedy
         return None

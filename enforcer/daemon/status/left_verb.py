@@ -14,8 +14,8 @@ from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.membership import Membership
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder
-from enforcer.model.reservations.left_keys import LeftKeys, left_keys
-from enforcer.model.reservations.roster import Role
+from enforcer.model.reservations.left_keys import LeftoverKeys, describe_leftover_keys
+from enforcer.model.reservations.roster import RosterRole
 from enforcer.storage.reservations.key_notes import KeyNotes
 from enforcer.storage.reservations.keys import is_kept
 from enforcer.stores.claims import fence_command
@@ -24,8 +24,11 @@ from enforcer.util.errors import EnforcerError
 _GIVE_UP_S = 15.0  # drain asks at shutdown, and a silent array must not hold that up
 
 
-class LeftVerb:
-    """It tells what the daemon has seen last. Only the verb asks the storage."""
+class LeftoverKeysVerb:
+    """Reports and gives up the reservations without a lease.
+
+    The status shows what the daemon has seen last. Only the verb asks the storage.
+    """
 
     def __init__(self, reservations: Reservations, leases: Leases, notes: KeyNotes) -> None:
         self._reservations = reservations
@@ -35,8 +38,8 @@ class LeftVerb:
 
     def status(self) -> dict[str, object]:
         held = {lease.resource.lun for lease, _ in self._leases.held()}
-        idle = (each for each in self._members() if each.role in (None, Role.IDLE) and each.lun not in held)
-        left = [asdict(_left(member)) for member in idle if member.left_keys]
+        idle = (each for each in self._members() if each.role in (None, RosterRole.IDLE) and each.lun not in held)
+        left = [asdict(_leftover_keys(member)) for member in idle if member.may_have_left_keys]
         return {"reservations_left": left} if left else {}
 
     async def give_up(self, _request: Mapping[str, object]) -> Answer:
@@ -50,7 +53,7 @@ class LeftVerb:
         return {"reservations_left": [], **self.status()}
 
     def _members(self) -> list[Membership]:
-        return [self._reservations.member(lun) for lun in sorted(self._notes.luns) if self._reservations.wanted]
+        return [self._reservations.member(lun) for lun in sorted(self._notes.luns) if self._reservations.is_enabled]
 
     async def _leave(self, member: Membership) -> None:
         async with member.lock:
@@ -59,11 +62,13 @@ class LeftVerb:
             await self._leases.releases.try_release(ResourceId(member.lun))
 
 
-def _left(member: Membership) -> LeftKeys:
-    report = member.seen
+def _leftover_keys(member: Membership) -> LeftoverKeys:
+    report = member.last_report
     own = member.own_keys(report) if report is not None else ()
-    trouble = "" if member.evicted or any(map(is_kept, own)) else "the storage keeps it"
-    left = left_keys(member.lun, report, own, evicted=[each.node for each in member.evicted], trouble=trouble)
+    problem = "" if member.evicted or any(map(is_kept, own)) else "the storage keeps it"
+    left = describe_leftover_keys(
+        member.lun, report, own, evicted=[each.node for each in member.evicted], problem=problem
+    )
     if not (left.stands and member.evicted):
         return left
     # While the roster has an evicted boot, the daemon would reserve the LUN again.

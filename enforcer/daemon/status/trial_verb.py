@@ -13,19 +13,22 @@ from enforcer.daemon.control.server import Answer
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.reservations.trial import Findings, Trial
+from enforcer.daemon.reservations.trial import ReservationTrial, TrialResult
 from enforcer.model.disks.resource import Device
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.errors import BadConfiguration, EnforcerError, UsageError
 
 T = TypeVar("T")
-END_S = 5.0  # for a trial when the daemon ends; the next daemon removes what is left
+CLOSE_TIMEOUT_S = 5.0  # for a trial when the daemon ends; the next daemon removes what is left
 FACTS = {"comm": "enforcer reservation test"}
 
 
 class TrialVerb:
-    """``notice(kind, sentence)`` writes to the audit log."""
+    """Handler of the verb ``reservation-test``.
+
+    ``notice(kind, sentence)`` writes to the audit log.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,7 @@ class TrialVerb:
         if not isinstance(self._store, HasRosters):
             hint = 'set [store] kind to "etcd" or "sanlock"'
             raise BadConfiguration(f"the lease store {self._store.name} cannot keep reservations", hint=hint)
-        found = await asyncio.shield(self._start(self._try(self._disk(lun))))
+        found = await asyncio.shield(self._start(self._run_trial(self._disk(lun))))
         setting = f"[lost]\nreservation = [{json.dumps(lun)}]\n"
         setting += "" if found.persists else "reservation_volatile = true\n"
         return {
@@ -65,14 +68,14 @@ class TrialVerb:
         }
 
     async def close(self) -> None:
-        """Wait a moment for what runs."""
+        """Wait briefly for running trials, then cancel them."""
         if self._running:
-            await asyncio.wait(self._running, timeout=END_S)
+            await asyncio.wait(self._running, timeout=CLOSE_TIMEOUT_S)
         for task in self._running:
             task.cancel()
 
     def _disk(self, lun: str) -> Device:
-        """The LUN's map, or else a path. Raises EnforcerError."""
+        """Return the LUN's map, or else a path. Raises EnforcerError."""
         ports = self._reservations.member(lun).ports if self._catalogue.on_lun(lun) else None
         if ports is None or not ports.paths():
             raise EnforcerError(f"this node has no path to {lun}", hint="enforcer who lists its LUNs")
@@ -84,13 +87,13 @@ class TrialVerb:
             raise EnforcerError(f"{disk.name} cannot be leased: {disk.problem}", hint=f"enforcer who {disk.path}")
         return disk
 
-    async def _try(self, disk: Device) -> Findings:
-        async with self._idle.borrowed(disk, FACTS) as granted:
-            trial = Trial(self._reservations, granted.leases[0])
+    async def _run_trial(self, disk: Device) -> TrialResult:
+        async with self._idle.borrow(disk, FACTS) as granted:
+            trial = ReservationTrial(self._reservations, granted.leases[0])
             try:
                 found = await trial.run()
             finally:
-                self._start(trial.sweep())
+                self._start(trial.remove_leftovers())
         self._notice("reservation-test", f"{disk.resources[0]} has {'passed' if found.fit else 'failed'} the test")
         return found
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The verbs ``status`` and ``who``. They only look, and may be slow: no verdict waits for them."""
+"""The verbs ``status`` and ``who``. They only read, and may be slow: no verdict waits for them."""
 
 from __future__ import annotations
 
@@ -7,40 +7,41 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from enforcer.cluster.view import ClusterView
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.devices.peers.stack_names import by_stack
-from enforcer.daemon.leases.conflicts import Conflicts
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.devices.peers.stack_names import group_by_stack
+from enforcer.daemon.leases.conflicts import ConflictTracker
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.reporting import report
 from enforcer.daemon.reporting.report import Disagreement
 from enforcer.daemon.status.layers import compare
-from enforcer.daemon.status.own_devices import OwnDevices, StoredLeases, _Places
-from enforcer.model.disks.resource import Resources
+from enforcer.daemon.status.own_devices import OwnDevices, StoredLeases, _AddMountPoints
+from enforcer.model.disks.resource import ResourceSet
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import HeldLease, Holder, NodeRecord
-from enforcer.stores.interface import LeaseStore, look, look_nearby
+from enforcer.stores.interface import LeaseStore, read_nearby_snapshot, read_snapshot
 from enforcer.util.errors import EnforcerError
 
-Unasked = Callable[[], Awaitable[list[tuple[str, str]]]]  # LUNs that one node guards and another does not, in words
+# LUNs that one node guards and another does not, in words.
+UnguardedWriters = Callable[[], Awaitable[list[tuple[str, str]]]]
 
 
-class Status:
-    """The verb ``status``: how the daemon, the kernel, the store and the keeper are."""
+class StatusVerb:
+    """The verb ``status``: the state of the daemon, the kernel, the store and the keeper."""
 
     def __init__(self, view: ClusterView, *sections: Callable[[], Answer]) -> None:
         """Each section is one part of the answer."""
         self._view, self._sections = view, sections
 
     async def answer(self, _request: Mapping[str, object]) -> Answer:
-        """All sections, and what the cluster manager says."""
-        told: Answer = {"cluster": await _cluster(self._view)}
+        """Return all sections, and the cluster manager's state."""
+        result: Answer = {"cluster": await _cluster_section(self._view)}
         for section in self._sections:
-            told |= section()
-        return told
+            result |= section()
+        return result
 
 
-class Who:
+class WhoVerb:
     """The verb ``who``: every lease, node and device, side by side."""
 
     def __init__(
@@ -49,84 +50,89 @@ class Who:
         own: OwnDevices,
         store: LeaseStore,
         view: ClusterView,
-        conflicts: Conflicts,
-        unasked: Unasked | None,
+        conflicts: ConflictTracker,
+        unguarded_writers: UnguardedWriters | None,
         *,
-        state: StoreState,
-        places: _Places | None,
+        state: StoreHealth,
+        places: _AddMountPoints | None,
     ) -> None:
         self._places = places
         self._state = state
-        self._unasked = unasked
+        self._unguarded_writers = unguarded_writers
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 
     async def answer(self, _request: Mapping[str, object]) -> Answer:  # the argument's name is released
-        """A silent store hides no device. With ``nearby``, the store may leave out what does not concern this node."""
-        own, trouble = self._own, ""
+        """List all leases, nodes and devices, and their disagreements.
+
+        A silent store hides no device. With ``nearby``, the store may leave out what does not concern this node.
+        """
+        own, problem = self._own, ""
         try:
-            now = await (look_nearby if _request.get("nearby") is True else look)(self._store)
+            now = await (read_nearby_snapshot if _request.get("nearby") is True else read_snapshot)(self._store)
             stored, nodes = await now.leases(), await now.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
-            said = await self._disagreements(stored, nodes)
-            doubt = self._doubt()
+            disagreements = await self._disagreements(stored, nodes)
+            uncertainty = self._uncertainty()
             if self._places and _request.get("nearby") is not True:
                 stored = await self._places(stored)
         except EnforcerError as error:
-            stored, nodes, trouble = (), (), str(error)
-            said, doubt = [], f"the store did not answer: {error}"
-        devices = [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))]
-        if doubt:
-            said.append(Disagreement(doubt))
+            stored, nodes, problem = (), (), str(error)
+            disagreements, uncertainty = [], f"the store did not answer: {error}"
+        devices = [own.describe(known) async for _, known in in_batches(sorted(own.devices.known.items()))]
+        if uncertainty:
+            disagreements.append(Disagreement(uncertainty))
             # In the kernel's table, "free" only means that this node knows of no lease.
             devices = [each | {"state": "unknown"} if each["state"] == "free" else each for each in devices]
         return {
-            "leases": [report.lease(h) async for h in in_portions(stored)],
-            "nodes": [report.node(n) async for n in in_portions(nodes)],
+            "leases": [report.describe_lease(h) async for h in in_batches(stored)],
+            "nodes": [report.describe_node(n) async for n in in_batches(nodes)],
             "devices": devices,
-            "disagreements": [each.message for each in said],
-            "disagreements_about": [each._asdict() for each in said],
+            "disagreements": [each.message for each in disagreements],
+            "disagreements_about": [each._asdict() for each in disagreements],
             "conflicts": [
                 {"resource": str(use.resource), "node": use.node, "holders": list(use.holders)}
                 for use in self._conflicts.known
             ],
             "node": self._me.node,
             "boot_id": self._me.boot_id,
-            "trouble": trouble,
-            **({"doubt": doubt} if doubt else {}),
+            "trouble": problem,
+            **({"doubt": uncertainty} if uncertainty else {}),
             "tells_keys": True,  # by the verb ``reservations``, which an older daemon lacks
-            "cluster": await _cluster(self._view),
+            "cluster": await _cluster_section(self._view),
         }
 
-    def _doubt(self) -> str:
-        """Say why no disk counts as free although the store can be read, or return ""."""
+    def _uncertainty(self) -> str:
+        """Return the reason why no disk counts as free although the store can be read, or ""."""
         state = self._state
         if state.stopped:
-            return f"the store may have lost leases: {state.trouble}"
-        if state.trouble and not state.adopted:
-            return f"enforcerd has not caught up with the store: {state.trouble}"
+            return f"the store may have lost leases: {state.error}"
+        if state.error and not state.adopted:
+            return f"enforcerd has not caught up with the store: {state.error}"
         return ""
 
     async def _disagreements(self, stored: Sequence[HeldLease], nodes: Sequence[NodeRecord]) -> list[Disagreement]:
         own = self._own
-        found = [*report.disagreeing(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
-        for stack in by_stack(self._conflicts.known):
+        found = [*report.find_disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
+        for stack in group_by_stack(self._conflicts.known):
             luns = tuple(dict.fromkeys(use.resource.lun for use in stack))
-            found += [Disagreement(said, luns) for said in report.conflicts(stack)]
-        by_luns = [*await self._unasked()] if self._unasked else []
-        by_luns += own.devices.other_nodes.names.unlike
-        by_luns += [(held.lease.resource.lun, said) for held in stored for said in report.kept([held], own.leases.kept)]
-        found += [Disagreement(said, (lun,)) for lun, said in by_luns]
-        found += [Disagreement(said, luns, path) for path, luns, said in own.leases.paths.astray_luns()]
+            found += [Disagreement(message, luns) for message in report.describe_conflicts(stack)]
+        by_luns = [*await self._unguarded_writers()] if self._unguarded_writers else []
+        by_luns += own.devices.other_nodes.names.disagreements_by_lun
+        by_luns += [
+            (held.lease.resource.lun, message) for held in stored for message in report.kept([held], own.leases.kept)
+        ]
+        found += [Disagreement(message, (lun,)) for lun, message in by_luns]
+        found += [Disagreement(message, luns, path) for path, luns, message in own.leases.paths.wrong_paths_with_luns()]
         leases = StoredLeases(stored)
-        reported = Resources(use.resource for use in self._conflicts.known if use.boot_id == self._me.boot_id)
-        async for known in in_portions(own.devices.known.values()):
+        reported = ResourceSet(use.resource for use in self._conflicts.known if use.boot_id == self._me.boot_id)
+        async for known in in_batches(own.devices.known.values()):
             layers = own.layers(known, leases)
-            if any(map(reported.meet, known.device.resources)):  # the line of its stack says that it lacks a lease
+            if any(map(reported.overlaps, known.device.resources)):  # the line of its stack says that it lacks a lease
                 layers = replace(layers, enforced=False)
-            found += [Disagreement(said, device=known.device.name) for said in compare(layers)]
+            found += [Disagreement(message, device=known.device.name) for message in compare(layers)]
         return found
 
 
-async def _cluster(view: ClusterView) -> Answer:
+async def _cluster_section(view: ClusterView) -> Answer:
     health = await view.health()
-    return {"view": view.name, "quorum": str(health.quorum), "detail": health.said}
+    return {"view": view.name, "quorum": str(health.quorum), "detail": health.summary}

@@ -17,15 +17,15 @@ from typing import Any
 
 from enforcer.linux.files import atomic_file
 from enforcer.model.disks.resource import DevNum, ResourceId
-from enforcer.util.index import Index
+from enforcer.util.index import GroupIndex
 
 log = logging.getLogger(__name__)
 _SPARE_LINES = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
-    """One lease that this boot has not given back."""
+class LeaseNote:
+    """One lease that this boot has not released."""
 
     token: int
     pools: tuple[ResourceId, ...] = ()
@@ -38,53 +38,56 @@ class Note:
 
 
 class LeaseNotes:
-    """``leases`` is changed only by :meth:`put`. No method raises, because no grant depends on the file."""
+    """The exclusive leases of this boot, backed by a file.
+
+    ``leases`` is changed only by :meth:`put`. No method raises, because no grant depends on the file.
+    """
 
     def __init__(self, file: Path, boot_id: str) -> None:
         self._file, self._boot_id = file, boot_id
-        self.leases: dict[ResourceId, Note] = {}
-        self._on_lun = Index[str, ResourceId]()
+        self.leases: dict[ResourceId, LeaseNote] = {}
+        self._on_lun = GroupIndex[str, ResourceId]()
         self._harmless: dict[str, int] = {}
         self._lines = 0
         self._is_complete = False  # the file says all this, and ends with a whole line
         self._read()
 
-    def on(self, lun: str) -> tuple[ResourceId, ...]:
+    def on_lun(self, lun: str) -> tuple[ResourceId, ...]:
         """List the leases on a LUN."""
-        return self._on_lun.of(lun)
+        return self._on_lun.items_in(lun)
 
     def harmless_token(self, lun: str) -> int:
         """Return the token up to which no grant on a LUN can have taken one of these leases."""
-        return max(self._harmless.get(lun, 0), *(self.leases[resource].token for resource in self.on(lun)), 0)
+        return max(self._harmless.get(lun, 0), *(self.leases[resource].token for resource in self.on_lun(lun)), 0)
 
-    def put(self, resource: ResourceId, note: Note | None) -> None:
+    def put(self, resource: ResourceId, note: LeaseNote | None) -> None:
         """Replace the note of a lease. None removes it."""
         if self.leases.get(resource) != note:
             self._set(resource, note)
-            self._append(_line(resource, note))
+            self._append(_to_line(resource, note))
 
     def put_harmless(self, lun: str, token: int) -> None:
         """Note that all leases on a LUN have outlasted the grant with this token."""
-        if token <= self._harmless.get(lun, 0) or not self.on(lun):
+        if token <= self._harmless.get(lun, 0) or not self.on_lun(lun):
             return
-        is_news = token > self.harmless_token(lun)  # mostly the last grant is that of a noted lease
+        is_new = token > self.harmless_token(lun)  # mostly the last grant is that of a noted lease
         self._harmless[lun] = token
-        if is_news:
+        if is_new:
             self._append({"lun": lun, "harmless": token})
 
-    def catch_up(self) -> None:
+    def retry_write(self) -> None:
         """Write the file anew after a failure."""
         if not self._is_complete and (self.leases or self._lines):
             self._rewrite()
 
-    def _set(self, resource: ResourceId, note: Note | None) -> None:
+    def _set(self, resource: ResourceId, note: LeaseNote | None) -> None:
         if note is not None:
             self.leases[resource] = note
             self._on_lun.put(resource, [resource.lun])
             return
         self.leases.pop(resource, None)
         self._on_lun.drop(resource)
-        if not self.on(resource.lun):
+        if not self.on_lun(resource.lun):
             self._harmless.pop(resource.lun, None)
 
     def _append(self, line: dict[str, object]) -> None:
@@ -107,7 +110,7 @@ class LeaseNotes:
 
     def _all_lines(self) -> Iterator[dict[str, object]]:
         yield {"boot_id": self._boot_id}
-        yield from (_line(resource, note) for resource, note in self.leases.items())
+        yield from (_to_line(resource, note) for resource, note in self.leases.items())
         yield from ({"lun": lun, "harmless": token} for lun, token in self._harmless.items())
 
     def _read(self) -> None:
@@ -119,13 +122,13 @@ class LeaseNotes:
                 if "lun" in line:
                     self._harmless[str(line["lun"])] = int(line["harmless"])
                 else:
-                    self._set(ResourceId.parse(str(line["resource"])), _note(line) if "token" in line else None)
+                    self._set(ResourceId.parse(str(line["resource"])), _parse_note(line) if "token" in line else None)
 
 
 _FLAGS = ("promises", "reserved", "doubted", "taken", "stopped")
 
 
-def _line(resource: ResourceId, note: Note | None) -> dict[str, object]:
+def _to_line(resource: ResourceId, note: LeaseNote | None) -> dict[str, object]:
     if note is None:
         return {"resource": str(resource)}
     more = {"pools": [*map(str, note.pools)], "devices": [*map(str, note.devices)]}
@@ -133,8 +136,8 @@ def _line(resource: ResourceId, note: Note | None) -> dict[str, object]:
     return {"resource": str(resource), "token": note.token, **{key: value for key, value in more.items() if value}}
 
 
-def _note(line: dict[str, Any]) -> Note:
-    return Note(
+def _parse_note(line: dict[str, Any]) -> LeaseNote:
+    return LeaseNote(
         int(line["token"]),
         pools=tuple(ResourceId.parse(str(each)) for each in line.get("pools", ())),
         devices=tuple(DevNum.parse(str(each)) for each in line.get("devices", ())),

@@ -18,7 +18,7 @@ from enforcer.stores.interface import ForgetsGrants
 from enforcer.util.errors import LeaseLost, NoSession
 
 
-async def taken_over(client: LeaseClient, notes: LeaseNotes, suspects: Collection[ResourceId]) -> list[ResourceId]:
+async def find_taken_over(client: LeaseClient, notes: LeaseNotes, suspects: Collection[ResourceId]) -> list[ResourceId]:
     """Select those of these noted leases that were taken over. Raises EnforcerError."""
     try:
         return await _proven(client, notes, suspects)
@@ -47,13 +47,16 @@ async def _own_leases(client: LeaseClient) -> list[Lease]:
 
 def _missing(suspects: Collection[ResourceId], own: Collection[Lease]) -> list[ResourceId]:
     stored = {lease.resource for lease in own}
-    return [resource for resource in suspects if stored.isdisjoint(resource.wholes())]
+    return [resource for resource in suspects if stored.isdisjoint(resource.with_ancestors())]
 
 
 def _has_later_grant(
     lun: str, grants: Mapping[str, tuple[str, int]], notes: LeaseNotes, own: Collection[Lease]
 ) -> bool:
-    """A copy of this machine has its name, so only the token tells whose grant it is. A damaged record has no node."""
+    """Return True if a LUN has a later grant that this boot has not got.
+
+    A copy of this machine has its name, so only the token tells whose grant it is. A damaged record has no node.
+    """
     node, token = grants.get(lun, ("", 0))
     is_own = any((lease.resource.lun, lease.token) == (lun, token) for lease in own)
     return bool(node) and token > notes.harmless_token(lun) and not is_own

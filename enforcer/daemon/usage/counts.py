@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the kernel's counts say of the use of a device, and what may be believed of them.
+"""The kernel's counts of the uses of each device, and how far they can be trusted.
 
 **Files** are counted in hooks that cannot be skipped, so their count is exact. A program's file is counted before its
-open is judged, and a refused one stays for a moment. So there are two questions:
-
-- May the lease go? :meth:`Uses.busy` counts every file, because a permit may be on its way to the kernel.
-- Is the device in use? :meth:`Uses.used` leaves out who waits and who was refused. Only this is told to people.
+open is judged, and a refused one stays for a moment. So :meth:`UseCounts.is_busy`, which decides whether a lease may be
+released, counts every file: a permit may be on its way to the kernel. :meth:`UseCounts.is_used` leaves out callers that
+wait or were refused, and only that is reported to people.
 
 **Opens inside the kernel** are counted in flight by the guard, and a tracing program turns that into a file. If it was
 skipped, or the kernel has only checked a permission, the count stays up. Then the kernel's own count of openers
-decides, which knows even an export without a holder: our look must be the only one. The count is written off in the
-kernel's table, because the keeper, the ways out and the next daemon read it there.
+decides, which knows even an export without a holder: our probe must be the only opener. The count is written off in the
+kernel's table, because the keeper, the offline commands and the next daemon read it there.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ import logging
 from collections.abc import Iterable
 from functools import partial
 
-from enforcer.daemon.devices.long_waits import WaitsOn, ask_patiently
-from enforcer.kernel.abi import REOPEN_MS, Reader, Use, UseFlag
-from enforcer.kernel.tables import Table, Tables
+from enforcer.daemon.devices.long_waits import KeepWaiting, ask_with_long_wait
+from enforcer.kernel.abi import REOPEN_MS, Reader, UseEntry, UseFlag
+from enforcer.kernel.tables import BpfTable, Tables
 from enforcer.linux.processes import process
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.guests.qemu import is_qemu
 from enforcer.storage.mounts import btrfs_siblings
 from enforcer.storage.sysfs import Unreadable
@@ -33,7 +32,7 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
-OPENERS = Patience(3.0)  # a disk that does not answer within this may be in use
+OPENERS_WAIT = WaitPolicy(3.0)  # a disk that does not answer within this may be in use
 PROGRAM_NS = 5_000_000_000  # for so long after a close, the same program may open the device again
 MOMENT_NS = 500_000_000  # within this, what it has started may do so: "btrfs replace" goes on in the background
 # mdadm --create writes to one member after the other, and hands them to the kernel only at its end (Create.c).
@@ -41,41 +40,44 @@ _MDADM_NS = 600_000_000_000
 _REOPEN_NS = (REOPEN_MS + 100) * 1_000_000
 
 
-class Uses:
+class UseCounts:
     """Reads the ledger, and writes off the counts that are left over."""
 
     def __init__(self, tables: Tables, disks: DiskAccess) -> None:
         self._tables, self._disks = tables, disks
 
     @property
-    def readers(self) -> Table[Reader]:
+    def readers(self) -> BpfTable[Reader]:
         """The devices whose uses are all readers."""
         return self._tables.readers
 
-    def of(self, dev: DevNum) -> tuple[int, int]:
-        """(counted files, opens in flight) of one device."""
+    def counts_of(self, dev: DevNum) -> tuple[int, int]:
+        """Return the counted files and the opens in flight of one device."""
         counts = self._tables.ledger.get(dev.to_kernel())
         return (counts.uses, counts.inflight) if counts is not None else (0, 0)
 
-    def counted(self) -> set[DevNum]:
+    def counted_devices(self) -> set[DevNum]:
         """The devices that the kernel has counts of. No other one has a counted use."""
-        return {DevNum.from_kernel(int.from_bytes(key, "little")) for key in self._tables.ledger.each_key()}
+        return {DevNum.from_kernel(int.from_bytes(key, "little")) for key in self._tables.ledger.iter_keys()}
 
-    def busy(self, dev: DevNum) -> bool:
+    def is_busy(self, dev: DevNum) -> bool:
         """True unless nothing has the device open, or is about to."""
-        return self.of(dev)[0] > 0 or self._opened_by_kernel(dev)
+        return self.counts_of(dev)[0] > 0 or self._opened_by_kernel(dev)
 
-    def mounted_or_open(self, dev: DevNum) -> bool:
-        """The same for any device, guarded or not, and for the number that btrfs gives itself."""
-        return self.busy(dev) or dev in self.mounted()
+    def is_mounted_or_open(self, dev: DevNum) -> bool:
+        """True if the device is busy or mounted.
 
-    def mounted(self) -> set[DevNum]:
+        It works for any device, guarded or not, and for the number that btrfs gives itself.
+        """
+        return self.is_busy(dev) or dev in self.mounted_devices()
+
+    def mounted_devices(self) -> set[DevNum]:
         """The devices of all filesystems that were mounted under the gate, and still exist."""
         supers = self._tables.supers
-        return {DevNum.from_kernel(entry.dev) for entry in map(supers.get, supers.each_key()) if entry is not None}
+        return {DevNum.from_kernel(entry.dev) for entry in map(supers.get, supers.iter_keys()) if entry is not None}
 
-    def permitted(self, dev: DevNum) -> int:
-        """How many files of the device are in use: without those that wait for a verdict or were refused."""
+    def permitted_count(self, dev: DevNum) -> int:
+        """Count the device's files in use, without those that wait for a verdict or were refused."""
         counts = self._tables.ledger.get(dev.to_kernel())
         used = counts.uses - counts.unpermitted if counts is not None else 0
         if used <= 0:
@@ -91,7 +93,7 @@ class Uses:
         claim = self._early_claim(dev)
         return int(claim.since_ns) if claim is not None else 0
 
-    def _early_claim(self, dev: DevNum) -> Use | None:
+    def _early_claim(self, dev: DevNum) -> UseEntry | None:
         writers = self._tables.writers.get(dev.to_kernel())
         use = self._tables.uses.get(writers.mount_file) if writers is not None and not writers.super else None
         if use is None or not use.flags & UseFlag.EARLY:
@@ -102,32 +104,32 @@ class Uses:
         except Unreadable:
             return None
 
-    def closed(self, dev: DevNum) -> int:
+    def close_count(self, dev: DevNum) -> int:
         """Count the files of the device that have been closed so far."""
         counts = self._tables.ledger.get(dev.to_kernel())
         return counts.opened - counts.uses if counts is not None else 0
 
-    def unwritten(self, dev: DevNum) -> bool:
-        """Tell whether the last close of the device has left dirty pages."""
+    def has_dirty_pages(self, dev: DevNum) -> bool:
+        """Return True if the last close of the device has left dirty pages."""
         return self._tables.unwritten.get(dev.to_kernel()) is not None
 
-    def written(self, dev: DevNum) -> None:
+    def mark_clean(self, dev: DevNum) -> None:
         """Note that the cache of a device was written back while nobody could use it."""
         self._tables.unwritten.delete(dev.to_kernel())
 
     def seems_used(self, dev: DevNum) -> bool:
         """True if the device is in use, or if a count of an open inside the kernel was left over."""
-        return self.permitted(dev) > 0 or self._opened_by_kernel(dev)
+        return self.permitted_count(dev) > 0 or self._opened_by_kernel(dev)
 
-    def writing(self, dev: DevNum) -> tuple[int, int]:
-        """As :meth:`of`, but without readers, and without callers that wait or were refused."""
+    def writer_counts(self, dev: DevNum) -> tuple[int, int]:
+        """Return :meth:`counts_of` without readers, and without callers that wait or were refused."""
         if not self.seems_used(dev) or self.readers.get(dev.to_kernel()) is not None:
             return 0, 0
-        return self.permitted(dev), int(self._opened_by_kernel(dev))
+        return self.permitted_count(dev), int(self._opened_by_kernel(dev))
 
-    async def used(self, dev: DevNum) -> bool:
+    async def is_used(self, dev: DevNum) -> bool:
         """True if the device is in use. If only an open inside the kernel is counted, somebody must have it open."""
-        return self.permitted(dev) > 0 or (self._opened_by_kernel(dev) and not await self.unopened([dev]))
+        return self.permitted_count(dev) > 0 or (self._opened_by_kernel(dev) and not await self.are_unopened([dev]))
 
     def may_be_opened_again(self, devices: Iterable[DevNum], moment_ns: int = MOMENT_NS) -> bool:
         """True if a program has just closed one of these devices, and is probably not done with it.
@@ -145,24 +147,27 @@ class Uses:
     def writers(self) -> dict[DevNum, set[int]]:
         """For each device in use, the processes that have opened it. 0 stands for the kernel itself."""
         found: dict[DevNum, set[int]] = {}
-        for use in map(self._tables.uses.get, self._tables.uses.each_key()):
+        for use in map(self._tables.uses.get, self._tables.uses.iter_keys()):
             if use is not None and not use.flags & UseFlag.UNPERMITTED:
                 pid = use.tgid if use.flags & UseFlag.BY_PROGRAM else 0
                 found.setdefault(DevNum.from_kernel(use.dev), set()).add(pid)
         return found
 
     def in_flight(self, devices: Iterable[DevNum]) -> list[DevNum]:
-        """Devices of which no file is open and which nobody is opening, but an open seems to be under way."""
-        counts = [(dev, *self.of(dev)) for dev in devices]
-        if any(uses for _, uses, _ in counts) or any(self._tables.opening(dev) for dev, _, _ in counts):
+        """Return the devices with an open in flight, provided that none has a file open or being opened."""
+        counts = [(dev, *self.counts_of(dev)) for dev in devices]
+        if any(uses for _, uses, _ in counts) or any(self._tables.is_being_opened(dev) for dev, _, _ in counts):
             return []
         return [dev for dev, _, inflight in counts if inflight > 0]
 
-    async def unopened(self, devices: Iterable[DevNum], waits_on: WaitsOn | None = None) -> bool:
-        """True if the kernel itself counts no opener of any of these devices. A doubt is none."""
+    async def are_unopened(self, devices: Iterable[DevNum], keep_waiting: KeepWaiting | None = None) -> bool:
+        """True if the kernel itself counts no opener of any of these devices. False if uncertain."""
         for dev in filter(self._disks.exists, devices):  # nothing reaches a LUN through a disk that is gone
             try:
-                if await ask_patiently(self._disks, OPENERS, dev, partial(self._openers, dev), waits_on) != 0:
+                if (
+                    await ask_with_long_wait(self._disks, OPENERS_WAIT, dev, partial(self._openers, dev), keep_waiting)
+                    != 0
+                ):
                     return False
             except TimeoutError:
                 return False
@@ -171,17 +176,20 @@ class Uses:
     def write_off(self, devices: Iterable[DevNum]) -> None:
         """Forget the counts in flight. Nobody must have these devices open, and their leases must not be live."""
         for dev in devices:
-            _, inflight = self.of(dev)
+            _, inflight = self.counts_of(dev)
             log.info("%s: %d opens were counted whose end was not seen; nobody has it open", dev, inflight)
-            self._disks.write_off(dev)
+            self._disks.reset_inflight(dev)
 
     def write_off_closed(self, dev: DevNum) -> None:
-        """Do the same for a device without a lease, if nobody has it open or is opening it. It opens no disk."""
+        """Write off the counts of a device without a lease, if nobody has it open or is opening it.
+
+        It opens no disk.
+        """
         if self._opened_by_kernel(dev) and self.in_flight([dev]) and self._disks.is_open(dev) is False:
             self.write_off([dev])
 
     def _opened_by_kernel(self, dev: DevNum) -> bool:
-        return self.of(dev)[1] > 0
+        return self.counts_of(dev)[1] > 0
 
     def _may_be_opened_again(self, dev: DevNum, moment_ns: int) -> bool:
         closed = self._tables.closes.get(dev.to_kernel())
@@ -190,18 +198,18 @@ class Uses:
         if not closed.tgid:
             return self.zfs_may_reopen(dev)
         passed_ns = boot_ns() - closed.at_ns
-        program = running(closed.tgid) if passed_ns < _MDADM_NS else None
+        program = process_name(closed.tgid) if passed_ns < _MDADM_NS else None
         if passed_ns >= PROGRAM_NS:
             return program == "mdadm"
         # QEMU closes a disk at the end of a live migration, and its guest stands still until the lease has moved
         return passed_ns < moment_ns if program is None else not is_qemu(program)
 
     def _openers(self, dev: DevNum) -> int | None:
-        """How many have the device open (bd_openers, block/bdev.c), or None if that cannot be told."""
+        """Count the openers of the device (bd_openers, block/bdev.c), or return None if that fails."""
         number = dev.to_kernel()
         before = self._tables.ledger.get(number)
         try:
-            exclusive_open.look(self._disks, dev)
+            exclusive_open.refresh_open_count(self._disks, dev)
         except OSError:
             return None
         after = self._tables.ledger.get(number)
@@ -210,8 +218,11 @@ class Uses:
         return int(after.openers) - 1
 
 
-def running(pid: int) -> str | None:
-    """The name of a process. None if it has ended, even if nobody has waited for it (stat in proc(5))."""
+def process_name(pid: int) -> str | None:
+    """Return the name of a process, or None if it has ended.
+
+    That includes a process that nobody has waited for (stat in proc(5)).
+    """
     try:
         found = process.stat(pid)
     except (OSError, ValueError):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Is nobody there any more, and has everything arrived? What must be sure before a lease goes.
+"""Check that a device is unused and flushed, before its lease is released.
 
 Counts alone are not enough: a claim inside the kernel may be older than they are, so every device must let itself be
 opened exclusively. And a writer that has closed its file may have left dirty pages: the kernel writes them back at the
@@ -21,18 +21,18 @@ from functools import partial
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.grips import most_specific
-from enforcer.daemon.devices.known import Known
-from enforcer.daemon.devices.long_waits import WaitsOn, ask_patiently
-from enforcer.daemon.usage.counts import Uses
-from enforcer.daemon.usage.scans import Scans
+from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.devices.long_waits import KeepWaiting, ask_with_long_wait
+from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.usage.scans import UsageScanner
 from enforcer.model.disks.pools import PoolKind, is_pool, pools_in
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import is_change
-from enforcer.model.kept import Cause, Kept
+from enforcer.model.kept import KeptCause, KeptReason
 from enforcer.model.lease import Lease
 from enforcer.node.removals import read_removals
 from enforcer.storage import caches, paths
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.identity.stack import read_layer
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.mounts import btrfs_siblings
@@ -43,26 +43,29 @@ from enforcer.storage.usage.mount_points import mount_points
 from enforcer.storage.usage.scan import Usage
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
-from enforcer.util.index import Index
+from enforcer.util.index import GroupIndex
 
 log = logging.getLogger(__name__)
-Seen = Mapping[DevNum, Usage]
-CLAIM = Patience(8.0)  # after this, a release makes way for a caller who wants its LUN
-CACHES = Patience(8.0)
-_SYSFS = Patience(8.0)
+UsageSnapshot = Mapping[DevNum, Usage]
+CLAIM_WAIT = WaitPolicy(8.0)  # after this, a release makes way for a caller who wants its LUN
+CACHES_WAIT = WaitPolicy(8.0)
+_SYSFS_WAIT = WaitPolicy(8.0)
 
 
-def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
-    """True if something on this node has claimed the device, or if that cannot be told. Maps that carry it are no use:
-    what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
-    if devices.uses.carries(dev):
+def is_claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
+    """True if something on this node has claimed the device, or if that is unknown.
+
+    Maps that carry it are no use: what uses them is counted by their own numbers. It waits for the disk, so it must not
+    run on the loop.
+    """
+    if devices.uses.has_only_carriers(dev):
         return False
     is_open = _is_internal_map_open(devices, disks, dev)
     return exclusive_open.probe_exclusive(disks, dev) is not False if is_open is None else is_open
 
 
 def _is_closed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
-    """Tell whether the kernel counts no opener of a device, nor of the disk if it is a partition."""
+    """Return True if the kernel counts no opener of a device, nor of the disk if it is a partition."""
     known = devices.known.get(dev)
     if known is None:
         return False
@@ -71,39 +74,44 @@ def _is_closed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
 
 
 def _is_internal_map_open(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool | None:
-    """Ask the kernel about an internal map of LVM, without opening it. None for other devices, or without an answer."""
+    """Ask the kernel whether an internal map of LVM is open, without opening it.
+
+    It returns None for other devices, or without an answer.
+    """
     known = devices.known.get(dev)
     return disks.is_open(dev) if known is not None and is_internal(known.device) else None
 
 
 class GoneDisks:
-    """Writes off the uses that can reach no disk any more. The ordinary release then finds their leases unused.
+    """Writes off the uses that can reach no disk any more.
+
+    The ordinary release then finds their leases unused.
 
     The kernel must have deleted every disk under a use, and have ended their requests. A map above them can still be
     given a table with a new disk, as by ``lvchange --refresh``. So it keeps the lease while the host has it mounted, or
     a program has it open. Otherwise it is noted as *dead*, and gets no disk while it is in use.
     """
 
-    def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
+    def __init__(self, devices: Devices, uses: UseCounts, disks: DiskAccess) -> None:
         self._devices = devices
         self._known = devices.known
         self._uses = uses
         self._disks = disks
-        self._seen: object = None
-        self._bare: list[DevNum] = []
+        self._cache_key: object = None
+        self._diskless: list[DevNum] = []
         self._loads: dict[DevNum, int] = {}  # boot clock until which a map may get a table that was admitted
-        self._look: Seen | None = None
+        self._snapshot: UsageSnapshot | None = None
         self._orphans: list[DevNum] = []
 
     def suspects(self) -> list[DevNum]:
         """List the devices in use that seem to have lost a disk. It reads no file, and is cheap if there is none."""
         gone = self._devices.classifier.gone
-        if self._seen != (self._devices.catalogue.changes, gone):
-            self._seen = self._devices.catalogue.changes, gone
-            self._bare = [dev for dev, known in self._known.items() if self._lacks_disk(known, gone)]
-        return [dev for dev in self._bare if self._devices.uses.in_use(dev)]
+        if self._cache_key != (self._devices.catalogue.changes, gone):
+            self._cache_key = self._devices.catalogue.changes, gone
+            self._diskless = [dev for dev, known in self._known.items() if self._lacks_disk(known, gone)]
+        return [dev for dev in self._diskless if self._devices.uses.in_use(dev)]
 
-    def _lacks_disk(self, known: Known, gone: Container[DevNum]) -> bool:
+    def _lacks_disk(self, known: KnownDevice, gone: Container[DevNum]) -> bool:
         device = known.device
         if known.dead or not (device.resources or device.lun_unknown):
             return False
@@ -111,13 +119,13 @@ class GoneDisks:
         return any(each is None or each.dead or not (each.device.below or _is_disk(each.device)) for each in stack)
 
     async def write_off(self, leases: Collection[Lease], *, inherited: bool) -> bool:
-        """Write off what can be, and tell whether there was anything. Raises nothing.
+        """Write off the uses without disks, and return True if there were any. Raises nothing.
 
         ``leases``: all that are held. ``inherited``: one of them may be for a map whose LUN nobody can tell.
         """
         suspects = self.suspects()
-        ties = {lease.resource: _ties(lease) for lease in leases} if suspects else {}
-        tied = Index[object, ResourceId]()
+        ties = {lease.resource: _link_keys(lease) for lease in leases} if suspects else {}
+        tied = GroupIndex[object, ResourceId]()
         for resource, some in ties.items():
             tied.put(resource, some)
         tried = set[DevNum]()
@@ -130,7 +138,9 @@ class GoneDisks:
                 continue
             own = filter(None, (most_specific(ties, resource) for resource in known.device.resources))
             try:
-                use = self._whole_use(known.device, {each for one in own for tie in ties[one] for each in tied.of(tie)})
+                use = self._whole_use(
+                    known.device, {each for one in own for tie in ties[one] for each in tied.items_in(tie)}
+                )
                 tried.update(device.dev for device in use)
                 done |= await self._write_off(use)
             except (OSError, EnforcerError) as error:
@@ -142,7 +152,7 @@ class GoneDisks:
 
         The leases need not tell all members of a btrfs, so the kernel is asked for those. Raises Unreadable.
         """
-        counted = (dev for resource in leased for dev in self._devices.entries.counted_for(resource))
+        counted = (dev for resource in leased for dev in self._devices.entries.devices_keeping(resource))
         used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
         use = {each.dev: each for low in used for each in (low, *self._devices.catalogue.above(low.dev))}
         names = {each.name for each in use.values()}
@@ -154,17 +164,17 @@ class GoneDisks:
 
     async def _write_off(self, use: list[Device]) -> bool:
         began_ns = boot_ns()
-        if self._devices.uses.unseen or any(map(self._devices.table.pools.of, use)):
+        if self._devices.uses.first_scan_pending or any(map(self._devices.table.pools.get, use)):
             return False  # md and ZFS take a disk back that returns
         luns = {resource.lun for device in use for resource in device.resources}
         whole = [device.dev for lun in luns for device in self._devices.catalogue.on_lun(lun) if _is_disk(device)]
-        maps = await self._disks.ask(_SYSFS, use[0].dev, partial(self._dead_maps, use, luns, whole))
+        maps = await self._disks.ask(_SYSFS_WAIT, use[0].dev, partial(self._dead_maps, use, luns, whole))
         if maps is None or not all(self._stays_dead(dev, began_ns) for dev in maps):
             return False
         for dev, generation in maps.items():
             self._devices.dead_maps.add(dev, generation)
         for dev in maps:
-            self._devices.classifier.judge_anew(dev)
+            self._devices.classifier.reclassify_one(dev)
         for device in use:
             if device.dev not in maps and not self._disks.exists(device.dev):
                 self._devices.classifier.drop(device.dev)
@@ -172,83 +182,101 @@ class GoneDisks:
         return True
 
     def _dead_maps(self, use: list[Device], luns: set[str], whole: list[DevNum]) -> dict[DevNum, str] | None:
-        """Find the maps of a use that can write no more. None if it can, or may. ``whole``: all disks of its LUNs."""
+        """Find the maps of a use that can write no more. None if the use may still write.
+
+        ``whole`` lists all disks of its LUNs.
+        """
         maps: dict[DevNum, str] = {}
         for device in use:
             found = paths.dead_maps(self._disks, device.dev)
-            if found is None or not (found or paths.has_known_end(device.name)):
+            if found is None or not (found or paths.is_deletion_visible(device.name)):
                 return None
             if not found and any(map(self._disks.exists, device.below)):
                 return None  # a partition goes before its disk
             maps |= found
         if maps and any(map(self._disks.exists, whole)):
             return None  # the map may be about to get that disk
-        if any(read_layer(self._disks.root, dev).gone for dev in maps) and self._goes_on(use):
+        if any(read_layer(self._disks.root, dev).gone for dev in maps) and self._is_still_active(use):
             return None  # somebody may mend the map, and no other node must have written by then
         run_dir = self._devices.run_dir
         if run_dir is not None and any(luns.intersection(each.luns) for each in read_removals(run_dir)):
             return None  # the way back from a cut waits for the end of these uses
         return None if paths.is_deleting(self._disks.root) else maps  # last: the disks had left sysfs by then
 
-    def _goes_on(self, use: list[Device]) -> bool:
-        """Tell whether a use is more than idle maps, and filesystems that the host has not mounted."""
+    def _is_still_active(self, use: list[Device]) -> bool:
+        """Return True if a use is more than idle maps, and filesystems that the host has not mounted."""
         used = {device.dev for device in use if self._devices.uses.in_use(device.dev)}
         # An idle loop device hides no use: the kubelet puts one on each block volume, and the pod opens the volume.
         holders = (device for device in use if device.dev in used or device.name.startswith("dm-"))
         tops = used.difference(*(device.below for device in holders))
-        raw = tops.difference(self._uses.mounted(), btrfs_siblings(self._disks.root, list(tops)))
+        raw = tops.difference(self._uses.mounted_devices(), btrfs_siblings(self._disks.root, list(tops)))
         return bool(raw or mount_points(self._disks.root, tops))
 
     def _stays_dead(self, dev: DevNum, since_ns: int) -> bool:
-        """Tell whether the gate can keep a map from a new disk. Without a daemon, it knows only of counted uses."""
+        """Return True if the gate can keep a map from getting a new disk.
+
+        Without a daemon, it knows only of counted uses.
+        """
         known = self._known.get(dev)
-        if known is None or self._loads.get(dev, 0) >= since_ns or (known.device.in_use and not self._uses.busy(dev)):
+        if (
+            known is None
+            or self._loads.get(dev, 0) >= since_ns
+            or (known.device.in_use and not self._uses.is_busy(dev))
+        ):
             return False
-        return _is_enforced(known) and _is_enforced(self._devices.classifier.as_dead(known.found or known.device))
+        return _is_enforced(known) and _is_enforced(
+            self._devices.classifier.classify_dead(known.scanned or known.device)
+        )
 
     def has_dead_maps(self) -> bool:
         return any(known.dead for known in self._known.values())
 
     def admit_table(self, dev: DevNum, until_ns: int) -> bool:
-        """Tell whether a map may get a table that leads to a disk. Until then it is not written off. Raises OSError."""
+        """Return True if a map may get a table that leads to a disk. Raises OSError.
+
+        The map is not written off before ``until_ns``.
+        """
         known = self._known.get(dev)
         if dev in self._devices.dead_maps:
             stack = [dev, *(device.dev for device in self._devices.catalogue.above(dev))]
-            counted = any(self._uses.busy(each) or self._uses.unwritten(each) for each in stack)
+            counted = any(self._uses.is_busy(each) or self._uses.has_dirty_pages(each) for each in stack)
             same = self._disks.exists(dev)  # the next map with this number is not in sysfs before its first table
             if (
                 same
-                and (counted or self._devices.uses.used_uncounted(stack))
+                and (counted or self._devices.uses.has_uncounted_use(stack))
                 and (known is None or _is_enforced(known))
             ):
                 return False
             for each in stack:
                 self._devices.dead_maps.discard(each)
-                self._devices.classifier.judge_anew(each)
+                self._devices.classifier.reclassify_one(each)
         self._loads[dev] = max(until_ns, self._loads.get(dev, 0))
         return True
 
-    async def may_still_write(self, look: Seen) -> bool:
-        """Tell whether a disk that is open, and is in no list any more, may still have requests.
+    async def may_still_write(self, snapshot: UsageSnapshot) -> bool:
+        """Return True if an open disk that is in no list any more may still have requests.
 
         It has gone before this daemon began, or its use is older than the counts. Nobody can tell its LUN.
         """
-        if look is not self._look:  # one look serves all leases
-            self._look = look
-            unknown = filter(self._is_unknown, self._uses.counted())
-            self._orphans = [*filter(self._is_unknown, look), *filter(self._uses.busy, unknown)]
+        if snapshot is not self._snapshot:  # one look serves all leases
+            self._snapshot = snapshot
+            unknown = filter(self._is_unknown, self._uses.counted_devices())
+            self._orphans = [*filter(self._is_unknown, snapshot), *filter(self._uses.is_busy, unknown)]
         try:
             return bool(self._orphans) and await asyncio.to_thread(paths.is_deleting, self._disks.root)
         except Unreadable:
             return True
 
     def _is_unknown(self, dev: DevNum) -> bool:
-        """Tell whether a device may have gone. A request that names such a one makes it known, but without a LUN."""
+        """Return True if a device may have gone.
+
+        A request that names such a device makes it known, but without a LUN.
+        """
         known = self._known.get(dev)
         return known is None or not (known.device.resources or self._disks.exists(dev))
 
 
-def _ties(lease: Lease) -> set[object]:
+def _link_keys(lease: Lease) -> set[object]:
     """List what the leases of one filesystem may have in common: their grant, or their btrfs."""
     return {lease.use, *(pool for pool in pools_in(lease.facts) if pool.kind is PoolKind.BTRFS)}
 
@@ -257,69 +285,78 @@ def _is_disk(device: Device) -> bool:
     return not device.below and not device.name.startswith(("dm-", "loop"))
 
 
-def _is_enforced(known: Known) -> bool:
+def _is_enforced(known: KnownDevice) -> bool:
     return known.guarding.guarded and not known.guarding.audit
 
 
-class Vacancy:
-    """Looks at devices whose counts say that nothing uses them. Any doubt is a no."""
+class IdleCheck:
+    """Checks that a device is unused and flushed.
 
-    def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
+    It examines devices whose counts show no use. If anything is uncertain, the device is not idle.
+    """
+
+    def __init__(self, devices: Devices, uses: UseCounts, disks: DiskAccess) -> None:
         self._devices, self._uses, self._disks = devices, uses, disks
-        self._scans = Scans(devices.uses.older, uses, devices.uses.use_of)
-        self.gone = GoneDisks(devices, uses, disks)
+        self._scans = UsageScanner(devices.uses.older, uses, devices.uses.describe_use)
+        self.gone_disks = GoneDisks(devices, uses, disks)
 
-    def lost_in_use(self, *, unexplained: bool = False) -> bool:
-        """True if a device is in use whose LUN nobody can tell."""
-        return self.lost(unexplained=unexplained) is not None
+    def has_unknown_lun_in_use(self, *, unexplained: bool = False) -> bool:
+        """True if a device with an unknown LUN is in use."""
+        return self.find_unknown_lun(unexplained=unexplained) is not None
 
-    def lost(self, *, unexplained: bool = False) -> Kept | None:
-        """Find such a device. Any lease of the daemon before this one may be for it.
+    def find_unknown_lun(self, *, unexplained: bool = False) -> KeptReason | None:
+        """Find a device in use whose LUN is unknown. Any lease of the previous daemon may be for it.
 
         ``unexplained``: the lease in question has had no use under this daemon, so it may be for a deleted disk too.
         """
-        for dev in self._devices.uses.lost():
-            if self._uses.busy(dev) or self._may_write([dev]):
-                return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
+        for dev in self._devices.uses.lost_devices():
+            if self._uses.is_busy(dev) or self._may_write([dev]):
+                return KeptReason(KeptCause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
         return self._vanished_member() if unexplained else None
 
-    def _vanished_member(self) -> Kept | None:
-        """A btrfs that has just grown has no lease as a pool yet. Only its members' leases keep it on one node."""
+    def _vanished_member(self) -> KeptReason | None:
+        """Find a mounted btrfs without a pool lease that has lost a member.
+
+        A btrfs that has just grown has no lease as a pool yet. Only its members' leases keep it on one node.
+        """
         try:
             mounted = btrfs.members(self._disks.root)
         except Unreadable as error:
-            return Kept(Cause.UNKNOWN_LUN, f"the members of btrfs cannot be listed: {error}")
-        known, grips = self._devices.known, self._devices.table.grips
+            return KeptReason(KeptCause.UNKNOWN_LUN, f"the members of btrfs cannot be listed: {error}")
+        known, leases = self._devices.known, self._devices.table.leases
         for pool, members in mounted.items():
             guarded = any(dev in known and known[dev].guarding.guarded for dev in filter(None, members.values()))
-            if guarded and None in members.values() and pool.resource not in grips:
-                return Kept(Cause.UNKNOWN_LUN, f"a member of the {pool} has vanished, and nobody can tell its LUN")
+            if guarded and None in members.values() and pool.resource not in leases:
+                return KeptReason(
+                    KeptCause.UNKNOWN_LUN, f"a member of the {pool} has vanished, and nobody can tell its LUN"
+                )
         return None
 
     def _name(self, dev: DevNum) -> str:
         known = self._devices.known.get(dev)
         return known.device.name if known is not None else str(dev)
 
-    def needs_look(self, resource: ResourceId) -> bool:
-        """Tell whether a use of a resource may go on although its counts are zero."""
+    def needs_scan(self, resource: ResourceId) -> bool:
+        """Return True if a resource may still be in use although its counts are zero."""
         if is_pool(resource.lun):
             return False  # its members keep it
-        devices = self._devices.entries.counted_for(resource)
-        if self._devices.uses.unseen:
+        devices = self._devices.entries.devices_keeping(resource)
+        if self._devices.uses.first_scan_pending:
             # An older use of the whole disk has no lease yet, and its reservation could not end.
             devices += [lower for dev in devices for lower in self._devices.known[dev].device.below]
         return self._may_write(devices)
 
     def _may_write(self, devices: list[DevNum]) -> bool:
-        return any(map(self._devices.uses.older.may_write, devices)) or self._devices.uses.used_uncounted(devices)
+        return any(map(self._devices.uses.older.may_write, devices)) or self._devices.uses.has_uncounted_use(devices)
 
-    async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
-        """Tell whether a new look at the whole machine shows a use of one of them. That may take minutes."""
+    async def scan_for_uses(self, devices: Iterable[DevNum]) -> bool:
+        """Scan the whole machine, and return True if one of the devices is in use. It may take minutes."""
         scan = await self._scans.run(self._disks, list(devices))
-        self._devices.uses.unseen &= self._devices.uses.older.begun  # that ends when the uses of all devices are noted
-        return bool(scan.used) or await self.gone.may_still_write(scan.found)
+        # That ends when the uses of all devices are noted.
+        self._devices.uses.first_scan_pending &= self._devices.uses.older.started
+        return bool(scan.used) or await self.gone_disks.may_still_write(scan.found)
 
-    async def sure(
+    async def is_idle(
         self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool
     ) -> bool:
         """True if nothing claims these devices of ``resource`` and nothing waits to be written to them.
@@ -327,77 +364,90 @@ class Vacancy:
         ``held``: everything that this node holds; ``wrote``: something may wait. If not, a disk that takes no writes
         here keeps no lease that another node could use.
         """
-        return await self.doubt(resource, devices, held, wrote) is None
+        return await self.reason_to_keep(resource, devices, held, wrote) is None
 
-    async def doubt(
+    async def reason_to_keep(
         self,
         resource: ResourceId,
         devices: Iterable[DevNum],
         held: Container[ResourceId],
         wrote: bool,
-        waits_on: Callable[[Kept], bool] | None = None,
+        keep_waiting: Callable[[KeptReason], bool] | None = None,
         *,
         btrfs: bool = False,
-    ) -> Kept | None:
-        """Say why it is not :meth:`sure`. ``waits_on`` hears of a disk that is late, and tells whether to wait on.
+    ) -> KeptReason | None:
+        """Return why :meth:`is_idle` is false, or None.
 
-        ``btrfs``: its next mount claims the devices before it asks, and would take one that we probe for missing.
+        ``keep_waiting`` is called for a disk that is late, and decides whether to keep waiting. ``btrfs`` means that
+        the next mount claims the devices before it asks, and would take one that we probe for missing.
         """
         if is_change(resource):
             return None  # LVM writes past the cache, and whatever claims its disks has another lease
         for dev in filter(self._disks.exists, devices):
-            unopened = Kept(Cause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM.within_s:g} s")
+            unopened = KeptReason(
+                KeptCause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM_WAIT.within_s:g} s"
+            )
             try:
                 closed = btrfs and _is_closed(self._devices, self._disks, dev)
-                if not closed and await self._claimed(resource, dev, held, waits_on and partial(waits_on, unopened)):
-                    return Kept(Cause.OPEN, f"{self._name(dev)} is still claimed")
+                if not closed and await self._is_claimed(
+                    resource, dev, held, keep_waiting and partial(keep_waiting, unopened)
+                ):
+                    return KeptReason(KeptCause.OPEN, f"{self._name(dev)} is still claimed")
             except TimeoutError:
                 return unopened
-            late = waits_on and partial(waits_on, self._unwritten(dev, "no answer"))
-            if wrote and (trouble := await self._write_back(dev, late)):
-                return self._unwritten(dev, trouble)
+            late = keep_waiting and partial(keep_waiting, self._kept_unwritten(dev, "no answer"))
+            if wrote and (problem := await self._write_back(dev, late)):
+                return self._kept_unwritten(dev, problem)
         return None
 
-    def _unwritten(self, dev: DevNum, trouble: str) -> Kept:
-        return Kept(Cause.UNWRITTEN, f"{self._name(dev)} could not be written back: {trouble}")
+    def _kept_unwritten(self, dev: DevNum, problem: str) -> KeptReason:
+        return KeptReason(KeptCause.UNWRITTEN, f"{self._name(dev)} could not be written back: {problem}")
 
-    async def _write_back(self, dev: DevNum, waits_on: WaitsOn | None) -> str:
-        """Returns why something may still wait to be written, or ""."""
-        if _is_internal_map_open(self._devices, self._disks, dev) is False and not self._uses.unwritten(dev):
+    async def _write_back(self, dev: DevNum, keep_waiting: KeepWaiting | None) -> str:
+        """Write the cache back, and return why something may still be unwritten, or ""."""
+        if _is_internal_map_open(self._devices, self._disks, dev) is False and not self._uses.has_dirty_pages(dev):
             return ""  # its last close has emptied its cache (blkdev_put_whole, block/bdev.c)
-        emptied = self._is_emptied(dev)  # first: our open then waits for a last close that is under way
+        emptied = self._is_cache_dropped(dev)  # first: our open then waits for a last close that is under way
         try:
-            await ask_patiently(self._disks, CACHES, dev, partial(caches.drop_caches, self._disks, dev), waits_on)
+            await ask_with_long_wait(
+                self._disks, CACHES_WAIT, dev, partial(caches.drop_caches, self._disks, dev), keep_waiting
+            )
         except OSError as error:  # also TimeoutError, which says nothing
             if paths.is_down(error) and self._disks.exists(dev):
-                return "it is down, and has dirty pages" if self._uses.unwritten(dev) and not emptied else ""
+                return "it is down, and has dirty pages" if self._uses.has_dirty_pages(dev) and not emptied else ""
             return (str(error) or "no answer") if self._disks.exists(dev) else ""
-        self._uses.written(dev)
+        self._uses.mark_clean(dev)
         return ""
 
-    def _is_emptied(self, dev: DevNum) -> bool:
-        """Tell whether a last close has dropped the whole cache, also what it could not write (kill_bdev, bdev.c)."""
+    def _is_cache_dropped(self, dev: DevNum) -> bool:
+        """Return True if a last close has dropped the whole cache.
+
+        That includes what it could not write (kill_bdev, bdev.c).
+        """
         known = self._devices.known.get(dev)
         is_path = known is not None and known.device.carrier  # multipath keeps it open
         return not is_path and self._disks.is_open(dev) is False
 
-    async def _claimed(
-        self, resource: ResourceId, dev: DevNum, held: Container[ResourceId], waits_on: WaitsOn | None
+    async def _is_claimed(
+        self, resource: ResourceId, dev: DevNum, held: Container[ResourceId], keep_waiting: KeepWaiting | None
     ) -> bool:
-        look = partial(claimed, self._devices, self._disks, dev)
-        taken = await ask_patiently(self._disks, CLAIM, dev, look, waits_on)
-        if not taken or self._claimed_by_part(dev, resource, held):
+        probe = partial(is_claimed, self._devices, self._disks, dev)
+        taken = await ask_with_long_wait(self._disks, CLAIM_WAIT, dev, probe, keep_waiting)
+        if not taken or self._is_claimed_by_part(dev, resource, held):
             return False
         partitions = [
             part.dev for part in self._devices.catalogue.above(dev) if part.start and not part.name.startswith("dm-")
         ]
         return not await asyncio.to_thread(
-            any, map(self._devices.uses.carries, partitions)
+            any, map(self._devices.uses.has_only_carriers, partitions)
         )  # volumes claim a partition
 
-    def _claimed_by_part(self, dev: DevNum, resource: ResourceId, held: Container[ResourceId]) -> bool:
-        """A whole cannot be opened exclusively while a part of it is claimed; that part has a lease of its own."""
+    def _is_claimed_by_part(self, dev: DevNum, resource: ResourceId, held: Container[ResourceId]) -> bool:
+        """Return True if a busy part of the device explains its claim.
+
+        A whole cannot be opened exclusively while a part of it is claimed; that part has a lease of its own.
+        """
         return any(
-            self._uses.busy(part.dev) and all(most_specific(held, r) not in (None, resource) for r in part.resources)
+            self._uses.is_busy(part.dev) and all(most_specific(held, r) not in (None, resource) for r in part.resources)
             for part in self._devices.catalogue.above(dev)
         )

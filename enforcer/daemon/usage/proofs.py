@@ -18,7 +18,7 @@ class InUse:
     """This node used the disk at this time of the boot clock, or later. None: no use was seen."""
 
     at_ns: int | None
-    has_turn: bool = False  # the caller has the LUN's turn, so no request is checking the lease
+    has_lock: bool = False  # the caller has the LUN's turn, so no request is checking the lease
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +29,15 @@ class NoBlocks:
 Proof = Checked | InUse | NoBlocks
 
 
-def is_enough(proof: Proof, *, token: int, granted_ns: int, requested: bool) -> bool:
-    """Tell whether a proof holds for a grant. ``requested``: a request may be checking it, and would decide."""
+def is_sufficient(proof: Proof, *, token: int, granted_ns: int, requested: bool) -> bool:
+    """Return True if a proof is valid for a grant.
+
+    ``requested`` means that a request may be checking the grant, and would decide.
+    """
     match proof:
         case Checked():
             return proof.token == token
-        case InUse(at_ns, has_turn):
-            return at_ns is not None and at_ns >= granted_ns and (has_turn or not requested)
+        case InUse(at_ns, has_lock):
+            return at_ns is not None and at_ns >= granted_ns and (has_lock or not requested)
         case NoBlocks():
             return True

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Uses that the kernel's counts do not know, because they began before it counted. They are looked for in /proc."""
+"""Scans /proc for the uses that began before the kernel counted, and that its counts lack."""
 
 from __future__ import annotations
 
@@ -7,67 +7,74 @@ import asyncio
 import logging
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.older_uses import State
-from enforcer.daemon.usage.counts import Uses
-from enforcer.daemon.usage.scans import Scan, Scans
+from enforcer.daemon.devices.older_uses import OlderUseState
+from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.usage.scans import UsageScanner, UsageScanResult
 from enforcer.model.disks.resource import ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
-LOOK_S = 5.0
+SCAN_TIMEOUT_S = 5.0
 
 
 class UncountedUses:
     """Starts the scans of the rounds. A scan reads all of /proc, so it is made only if it is wanted."""
 
-    def __init__(self, devices: Devices, counts: Uses, disks: DiskAccess) -> None:
+    def __init__(self, devices: Devices, counts: UseCounts, disks: DiskAccess) -> None:
         self._devices, self._counts, self._disks = devices, counts, disks
-        self._look: asyncio.Task[Scan] | None = None
-        self._looked = False
+        self._scan_task: asyncio.Task[UsageScanResult] | None = None
+        self._has_scanned = False
         self._older = devices.uses.older
-        self._older.begin(disks.is_open)
-        self._scans = Scans(self._older, counts, devices.uses.use_of)
-        self.wanted = True
+        self._older.start(disks.is_open)
+        self._scans = UsageScanner(self._older, counts, devices.uses.describe_use)
+        self.needs_scan = True
 
-    def look_again(self) -> None:
-        """There may be such uses that nobody has looked for, or one of them may have ended."""
-        self.wanted = True
+    def request_scan(self) -> None:
+        """Request a scan, because an uncounted use may have been missed, or may have ended."""
+        self.needs_scan = True
 
     def may_be_written(self, resource: ResourceId) -> bool:
-        """Tell whether something may write to a resource now, also a use that no look has found yet."""
+        """Return True if something may write to a resource now, even a use that no scan has found yet."""
         inside = self._devices.catalogue.numbers_inside(resource)
-        return any(self._older.may_write(dev) or any(self._counts.writing(dev)) for dev in inside)
+        return any(self._older.may_write(dev) or any(self._counts.writer_counts(dev)) for dev in inside)
 
-    def look_for_hidden(self) -> None:
-        """Want a look if the counted files have gone that may have hidden an older use. A release looks by itself."""
-        self.wanted |= not self._looked
-        for dev in self._older.all_in(State.UNKNOWN, State.HIDDEN):
+    def request_scan_for_hidden(self) -> None:
+        """Request a scan if the counted files have gone that may have hidden an older use.
+
+        A release scans by itself.
+        """
+        self.needs_scan |= not self._has_scanned
+        for dev in self._older.devices_in(OlderUseState.UNKNOWN, OlderUseState.HIDDEN):
             known = self._devices.known.get(dev)
-            if not self._looked:
+            if not self._has_scanned:
                 self._older.state(dev)  # once it is closed, the slow scan cannot report a use that has ended
             elif known is None:
-                self._older.not_found(dev, boot_ns())
-            elif known.may_be_lost or (known.guarding.guarded and not self._devices.table.covering(known.device)):
-                self.wanted |= not self._counts.busy(dev) and self._older.may_write(dev)
+                self._older.record_not_found(dev, boot_ns())
+            elif known.may_be_lost or (
+                known.guarding.guarded and not self._devices.table.covering_leases(known.device)
+            ):
+                self.needs_scan |= not self._counts.is_busy(dev) and self._older.may_write(dev)
 
-    async def find(self) -> None:
-        """Look now, for at most ``LOOK_S``. A longer look goes on, and notes what it finds.
+    async def scan(self) -> None:
+        """Scan now, for at most ``SCAN_TIMEOUT_S``. A longer scan goes on, and records what it finds.
 
-        Whatever begins now is counted. So once a look has ended, nothing is unseen, however long the next one takes.
-        On a node with many open files, each may take a minute.
+        Every use that begins now is counted. So once a scan has ended, nothing is unseen, however long the next one
+        takes. On a node with many open files, each may take a minute.
         """
-        self.wanted, late = False, self._look is not None
-        self._devices.uses.unseen = not self._looked
-        if self._look is None:
-            self._look = asyncio.create_task(self._scans.run(self._disks))
-        await asyncio.wait({self._look}, timeout=0 if late else LOOK_S)
-        if not self._look.done():
-            self.wanted = True
-            if not (late or self._looked):
-                log.warning("a scan of all processes takes longer than %g s; open disks keep their leases", LOOK_S)
+        self.needs_scan, late = False, self._scan_task is not None
+        self._devices.uses.first_scan_pending = not self._has_scanned
+        if self._scan_task is None:
+            self._scan_task = asyncio.create_task(self._scans.run(self._disks))
+        await asyncio.wait({self._scan_task}, timeout=0 if late else SCAN_TIMEOUT_S)
+        if not self._scan_task.done():
+            self.needs_scan = True
+            if not (late or self._has_scanned):
+                log.warning(
+                    "a scan of all processes takes longer than %g s; open disks keep their leases", SCAN_TIMEOUT_S
+                )
             return
-        look, self._look = self._look, None
-        self.wanted |= look.result().unsettled
-        self._looked = True
-        self._devices.uses.unseen = False
+        task, self._scan_task = self._scan_task, None
+        self.needs_scan |= task.result().unsettled
+        self._has_scanned = True
+        self._devices.uses.first_scan_pending = False

@@ -8,43 +8,45 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from enforcer.boot.fstab.check import Site
-from enforcer.daemon.boot_hold.ended_claims import EndedClaims
-from enforcer.daemon.boot_hold.labels import Labels
-from enforcer.daemon.boot_hold.looks import Look, Node
+from enforcer.boot.fstab.check import SiteSettings
+from enforcer.daemon.boot_hold.ended_claims import EndedClaimWatch
+from enforcer.daemon.boot_hold.labels import LabelCache
+from enforcer.daemon.boot_hold.looks import HoldSettings, HoldSnapshot
 from enforcer.daemon.boot_hold.new_luns import NewLuns
-from enforcer.daemon.boot_hold.note_file import NoteFile
-from enforcer.daemon.boot_hold.upkeep import Upkeep
+from enforcer.daemon.boot_hold.note_file import BootNoteFile
+from enforcer.daemon.boot_hold.upkeep import HoldUpdater
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
-from enforcer.linux.systemd import Systemd
+from enforcer.linux.systemd import SystemdBus
 
 if TYPE_CHECKING:
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
 
 @dataclass(frozen=True, kw_only=True)
-class Hold(Feature):
-    """``look`` brings the files and the findings up to date, and ``note_lines`` only the note."""
+class HoldFeature(Feature):
+    """The boot hold. ``refresh`` updates the files and the findings, ``write_note`` only the note."""
 
-    look: Callable[[], Awaitable[None]]
-    note_lines: Callable[[], Awaitable[None]]
-    after_look: Callable[
-        [Callable[[Look], Awaitable[None]]], None
+    refresh: Callable[[], Awaitable[None]]
+    write_note: Callable[[], Awaitable[None]]
+    add_listener: Callable[
+        [Callable[[HoldSnapshot], Awaitable[None]]], None
     ]  # adds a listener; Feature has on_look for the store
 
 
-def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | None]) -> Hold:
+def wire(base: Base, core: Core, resources: Callable[[], Sequence[ManagedResource] | None]) -> HoldFeature:
     settings, start, places = base.settings, base.start, tuple(map(str, base.settings.paths.policy_dirs))
     whole = base.volume_maps.whole_groups
-    node = Node(start.root, base.run_dir, Site.of(settings), whole, settings.store.device, places)
+    node = HoldSettings(
+        start.root, base.run_dir, SiteSettings.from_settings(settings), whole, settings.store.device, places
+    )
     new_luns = NewLuns(core.devices)
-    upkeep = Upkeep(
+    updater = HoldUpdater(
         node,
         core.devices,
         base.policy,
-        Labels(base.disks),
-        NoteFile(start.root, places, partial(Systemd, root=start.root), pacemaker=node.site.pacemaker),
+        LabelCache(base.disks),
+        BootNoteFile(start.root, places, partial(SystemdBus, root=start.root), pacemaker=node.site.pacemaker),
         new_luns,
         core.view,
         resources,
@@ -52,15 +54,19 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         base.recorder.notice,
         audit_only=start.audit_only,
     )
-    return Hold(
-        look=upkeep.look,
-        note_lines=upkeep.note_lines,
-        after_look=upkeep.after_look,
-        findings=(lambda: upkeep.found,),
-        acting={"hold": upkeep.answer, "hold-layers": upkeep.layers, "note-lines": upkeep.lines},
-        on_look=(new_luns.round_begins, upkeep.hear_round),
-        on_leases=(new_luns.round_has_ended, EndedClaims(core.devices, upkeep.look).round_has_ended),
-        on_start=(upkeep.start,),
-        on_stop=(upkeep.stop,),
-        loops=(upkeep.run, upkeep.watch),
+    return HoldFeature(
+        refresh=updater.refresh,
+        write_note=updater.write_note,
+        add_listener=updater.add_listener,
+        findings=(lambda: updater.found,),
+        acting={
+            "hold": updater.answer_hold,
+            "hold-layers": updater.answer_layers,
+            "note-lines": updater.answer_note_lines,
+        },
+        on_store_read=(new_luns.on_round_start, updater.on_round),
+        on_leases=(new_luns.on_round_end, EndedClaimWatch(core.devices, updater.refresh).on_round_end),
+        on_start=(updater.start,),
+        on_stop=(updater.stop,),
+        loops=(updater.run, updater.watch),
     )

@@ -12,17 +12,17 @@ from enforcer.audit.journal import Journal
 from enforcer.cluster.own_manager_name import OwnManagerName
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.config.backends import Guarantees, make_store
+from enforcer.daemon.config.backends import GuaranteeSource, make_store
 from enforcer.daemon.config.own_session import OwnSession
-from enforcer.daemon.config.reload import Configuration
-from enforcer.daemon.control.events import News
+from enforcer.daemon.config.reload import DaemonConfiguration
+from enforcer.daemon.control.events import EventPublisher
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.devices.shutdowns import ShutDown
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.daemon.reporting.recorder import Recorder, recording
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.reporting.recorder import AuditRecorder, open_recorder
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.kernel.tables import Tables
@@ -41,8 +41,11 @@ from enforcer.util.clock import boot_ns
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
-    """How the daemon is to be started. ``pinned``: the gate outlives it; ``audit_only``: nothing is refused."""
+class StartOptions:
+    """Options for starting the daemon.
+
+    With ``pinned`` the gate outlives it, and with ``audit_only`` nothing is refused.
+    """
 
     settings: Settings
     pinned: bool = True
@@ -62,17 +65,17 @@ class Start:
 class Base:
     """The parts that are there before the gate."""
 
-    start: Start
+    start: StartOptions
     settings: Settings
     began_ns: int  # boot clock
     machine: Machine
     me: Holder
     policy: CurrentPolicy
     store: LeaseStore
-    store_state: StoreState
+    store_state: StoreHealth
     own_manager_name: OwnManagerName
-    recorder: Recorder
-    news: News
+    recorder: AuditRecorder
+    news: EventPublisher
     disks: DiskAccess
     reserved: ReservedLuns
     volume_maps: VolumeMaps
@@ -102,10 +105,16 @@ class Core:
 
 
 @contextmanager
-def opened_base(
-    start: Start, configuration: Configuration, guarantees: Guarantees, judged: Callable[[Intent, Verdict], None]
+def open_base(
+    start: StartOptions,
+    configuration: DaemonConfiguration,
+    guarantees: GuaranteeSource,
+    on_verdict: Callable[[Intent, Verdict], None],
 ) -> Iterator[Base]:
-    """Make the base, and keep its audit log open. The store is not open yet. ``judged`` hears of every verdict."""
+    """Create the base, and keep its audit log open.
+
+    The store is not open yet. ``on_verdict`` is called with every verdict.
+    """
     settings, paths = start.settings, start.settings.paths
     machine = Machine(holder(node_name(settings.node.name), Path(paths.run_dir)), Path(paths.state_dir), start.root)
     me = machine.holder
@@ -114,11 +123,11 @@ def opened_base(
         try:
             Path(directory).mkdir(parents=True, exist_ok=True, mode=mode)
         except OSError as error:
-            if not room.lack_in(error):  # the gate works without state and log, and their writers report it
+            if not room.find_space_error(error):  # the gate works without state and log, and their writers report it
                 raise
-    atomic_file.sweep(Path(paths.state_dir))
-    machine.remember()  # before this boot has any lease
-    with recording(settings, me, pinned=start.pinned, judged=judged, journal=start.journal) as recorder:
+    atomic_file.remove_stale_drafts(Path(paths.state_dir))
+    machine.record_boot()  # before this boot has any lease
+    with open_recorder(settings, me, pinned=start.pinned, on_verdict=on_verdict, journal=start.journal) as recorder:
         disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
         named = settings.lost.reservation if settings.store.renews else ()
         reserved = ReservedLuns(
@@ -130,7 +139,7 @@ def opened_base(
             eviction=settings.lost.reservation_eviction,
         )
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
-        store_state = StoreState()
+        store_state = StoreHealth()
         yield Base(
             start=start,
             settings=settings,
@@ -140,10 +149,10 @@ def opened_base(
             policy=CurrentPolicy(configuration.first_policy),
             store=store,
             store_state=store_state,
-            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_state.hurry),
+            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_state.request_round),
             recorder=recorder,
-            news=News(me.node),
+            news=EventPublisher(me.node),
             disks=disks,
             reserved=reserved,
-            volume_maps=VolumeMaps(disks, whole, reserved.named),
+            volume_maps=VolumeMaps(disks, whole, reserved.is_configured),
         )

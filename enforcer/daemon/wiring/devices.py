@@ -10,31 +10,31 @@ from dataclasses import dataclass
 from functools import partial
 
 from enforcer.daemon.checks.veto_verb import VetoVerb
-from enforcer.daemon.config.policies import tell_fstypes
+from enforcer.daemon.config.policies import configure_fstypes
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.hotplug.disk_naming import DiskNaming
 from enforcer.daemon.hotplug.hotplug import Hotplug
-from enforcer.daemon.hotplug.multipathd import Multipathd
+from enforcer.daemon.hotplug.multipathd import MultipathdRetry
 from enforcer.daemon.judging.gate import Gate
-from enforcer.daemon.reconcile.neighbours import recall
-from enforcer.daemon.usage.cut_recovery import WayBack
+from enforcer.daemon.reconcile.neighbours import load_seen_luns
+from enforcer.daemon.usage.cut_recovery import CutRecovery
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.kernel import abi
 from enforcer.settings import StoreKind, ViewKind
 from enforcer.storage import unwatched_disk
 from enforcer.storage.identity import content_names
-from enforcer.storage.identity.given_names import find_names
+from enforcer.storage.identity.given_names import make_name_resolver
 from enforcer.storage.identity.map_memory import MapMemory
 from enforcer.storage.identity.resolve import Identities
-from enforcer.storage.identity.system import SystemSearch
+from enforcer.storage.identity.system import CachedSystemSearch
 
 
 @dataclass(frozen=True, kw_only=True)
-class Disks(Feature):
+class DisksFeature(Feature):
     hotplug: Hotplug
     local: LocalDisks
 
@@ -49,62 +49,63 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks) -> tu
     own = [paths.state_dir, paths.run_dir, paths.log_dir]
     if store.device:
         own.append(store.device)  # sanlock writes to it on every node
-    names = find_names(base.settings.disks.names, base.disks, base.me.node)
+    names = make_name_resolver(base.settings.disks.names, base.disks, base.me.node)
     memory = MapMemory(base.run_dir / "maps")
     identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps, memory=memory)
     devices = Devices(
         kernel.tables,
         identities,
         policy=base.policy,
-        system=SystemSearch(identities, own, base.disks),
+        system=CachedSystemSearch(identities, own, base.disks),
         deadline=store.renews,
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,
         outdated=outdated,
     )
-    devices.table.asks = devices.other_nodes.alone and base.settings.cluster.view is not ViewKind.NONE
+    devices.table.ask_on_write = devices.other_nodes.alone and base.settings.cluster.view is not ViewKind.NONE
     maps = PassiveMaps(devices, base.policy, base.disks)
-    identities.passive = maps.holds if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
+    identities.passive = maps.is_passive if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
     if not kernel.adopted:
         kernel.tables.configure(enforce=0)
     elif not devices.other_nodes.alone:
         devices.classifier.pause_writing()
-    tell_fstypes(base.policy.now, kernel.tables)
-    if devices.other_nodes.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
-        await recall(devices, base.seen_file)
+    configure_fstypes(base.policy.now, kernel.tables)
+    # Or every disk of this node would be guarded until a lease store answers.
+    if devices.other_nodes.is_visibility_unknown():
+        await load_seen_luns(devices, base.seen_file)
     if not devices.other_nodes.alone:
         devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
-    await asyncio.to_thread(devices.scanner.rescan)
+    await asyncio.to_thread(devices.scanner.initial_scan)
     return devices, DiskNaming(devices.scanner, names)
 
 
 @contextmanager
-def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
+def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[DisksFeature]:
     """Listen to the kernel's uevents until the end."""
     devices, leases, notice = core.devices, core.leases, base.recorder.notice
-    multipathd = Multipathd(base.run_dir, base.store_state, notice, reconfigure=base.start.reconfigure_multipathd)
-    lost = (core.tables.stats.get(0) or abi.Stats()).events_lost  # a refusal may be among them
+    multipathd = MultipathdRetry(base.run_dir, base.store_state, notice, reconfigure=base.start.reconfigure_multipathd)
+    lost = (core.tables.stats.get(0) or abi.GateStats()).events_lost  # a refusal may be among them
     if lost and any(known.device.carrier for known in devices.known.values()):
-        multipathd.may_be_refused()
-    back = WayBack(
-        devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice, reconfigure=multipathd.at_once
+        multipathd.schedule()
+    cut_recovery = CutRecovery(
+        devices, base.disks, base.run_dir, busy=leases.uses.is_busy, notice=notice, reconfigure=multipathd.schedule_now
     )
     local = LocalDisks(devices.table, devices.catalogue, core.tables, base.disks)
     hotplug = Hotplug(
-        devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again, uevents=base.start.uevents
+        devices, leases.partitions, naming.wake, on_scanned=leases.paths.schedule_recheck, uevents=base.start.uevents
     )
     store = base.settings.store
     lease_disk = store.device if store.kind is StoreKind.SANLOCK else ""
-    unwatch = partial(asyncio.to_thread, unwatched_disk.set_to, lease_disk, base.disks.root)
+    unwatch = partial(asyncio.to_thread, unwatched_disk.update_rule, lease_disk, base.disks.root)
     with closing(hotplug):
-        yield Disks(
+        yield DisksFeature(
             hotplug=hotplug,
             local=local,
-            acting={"veto-clear": VetoVerb(leases.vetoes.cleans, notice, leases.vetoes).clear},
+            acting={"veto-clear": VetoVerb(leases.mark_checker.clean_releases, notice, leases.mark_checker).clear},
             status=(naming.status,),
-            on_kernel_event=(local.hear,),
-            on_verdict=(multipathd.hear,),
+            on_kernel_event=(local.on_event,),
+            on_verdict=(multipathd.on_verdict,),
             on_start=(unwatch,),
             early_loops=(hotplug.run, naming.run),  # disks come and change while the first round waits for the store
-            loops=(back.run, leases.paths.run, multipathd.run, local.run),
+            loops=(cut_recovery.run, leases.paths.run, multipathd.run, local.run),
         )

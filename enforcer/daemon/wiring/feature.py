@@ -12,10 +12,10 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.findings import Finding
 from enforcer.model.intent import Intent, Verdict
 from enforcer.model.lease import HeldLease
-from enforcer.stores.interface import Telling
+from enforcer.stores.interface import StoreReader
 
 T = TypeVar("T")
-Loop = Callable[[], Coroutine[object, object, None]]
+LoopFactory = Callable[[], Coroutine[object, object, None]]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,16 +29,20 @@ class Feature:
     findings: tuple[Callable[[], Iterable[Finding]], ...] = ()  # called every few seconds, so they must not wait
     on_kernel_event: tuple[Callable[[KernelEvent], None], ...] = ()
     on_verdict: tuple[Callable[[Intent, Verdict], None], ...] = ()
-    on_look: tuple[Callable[[Telling], Awaitable[None]], ...] = ()  # in each round, before this node publishes
+    # In each round, before this node publishes.
+    on_store_read: tuple[Callable[[StoreReader], Awaitable[None]], ...] = ()
     on_leases: tuple[Callable[[tuple[HeldLease, ...]], Awaitable[None]], ...] = ()  # of all nodes, after each round
     on_start: tuple[Callable[[], Awaitable[None]], ...] = ()  # after the first round, before the first verb
     on_stop: tuple[Callable[[], Awaitable[None]], ...] = ()  # after the loops have stopped
-    early_loops: tuple[Loop, ...] = ()  # start before the gate enforces
-    loops: tuple[Loop, ...] = ()  # start when the daemon is ready
+    early_loops: tuple[LoopFactory, ...] = ()  # start before the gate enforces
+    loops: tuple[LoopFactory, ...] = ()  # start when the daemon is ready
 
 
-def together(*features: Feature) -> Feature:
-    """Join features into one. Listeners hear in this order. Raises ValueError if two verbs have one name."""
+def combine(*features: Feature) -> Feature:
+    """Combine features into one.
+
+    Listeners are called in this order. Raises ValueError if two verbs have the same name.
+    """
     names = [name for each in features for name in (*each.reading, *each.acting, *each.for_peer)]
     if twice := sorted({name for name in names if names.count(name) > 1}):
         raise ValueError(f"two verbs have the same name: {', '.join(twice)}")
@@ -46,18 +50,18 @@ def together(*features: Feature) -> Feature:
         reading={name: verb for each in features for name, verb in each.reading.items()},
         acting={name: verb for each in features for name, verb in each.acting.items()},
         for_peer={name: verb for each in features for name, verb in each.for_peer.items()},
-        status=_joined(each.status for each in features),
-        findings=_joined(each.findings for each in features),
-        on_kernel_event=_joined(each.on_kernel_event for each in features),
-        on_verdict=_joined(each.on_verdict for each in features),
-        on_look=_joined(each.on_look for each in features),
-        on_leases=_joined(each.on_leases for each in features),
-        on_start=_joined(each.on_start for each in features),
-        on_stop=_joined(each.on_stop for each in features),
-        early_loops=_joined(each.early_loops for each in features),
-        loops=_joined(each.loops for each in features),
+        status=_concatenate(each.status for each in features),
+        findings=_concatenate(each.findings for each in features),
+        on_kernel_event=_concatenate(each.on_kernel_event for each in features),
+        on_verdict=_concatenate(each.on_verdict for each in features),
+        on_store_read=_concatenate(each.on_store_read for each in features),
+        on_leases=_concatenate(each.on_leases for each in features),
+        on_start=_concatenate(each.on_start for each in features),
+        on_stop=_concatenate(each.on_stop for each in features),
+        early_loops=_concatenate(each.early_loops for each in features),
+        loops=_concatenate(each.loops for each in features),
     )
 
 
-def _joined(groups: Iterable[tuple[T, ...]]) -> tuple[T, ...]:
+def _concatenate(groups: Iterable[tuple[T, ...]]) -> tuple[T, ...]:
     return tuple(each for group in groups for each in group)

@@ -5,30 +5,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from enforcer.daemon.checks.caches import Freshness
-from enforcer.daemon.checks.marks import Vetoes
+from enforcer.daemon.checks.caches import CacheInvalidator
+from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.leases.grant.binding import Binding
+from enforcer.daemon.leases.grant.binding import TermsBinding
 from enforcer.daemon.leases.grant.disk_checks import DiskChecks
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
-from enforcer.daemon.leases.grant.sharing import Sharing
-from enforcer.daemon.leases.grant.taking import Taking
+from enforcer.daemon.leases.grant.sharing import SharingChecks
+from enforcer.daemon.leases.grant.taking import LeaseAcquirer
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.ledger import Ledger, Tell
-from enforcer.daemon.leases.lun_locks import Turns
+from enforcer.daemon.leases.ledger import LeaseLedger, LedgerListener
+from enforcer.daemon.leases.lun_locks import LunLocks
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.leases.release.kept_leases import KeptLeases
-from enforcer.daemon.leases.release.releases import Releases
+from enforcer.daemon.leases.release.releases import LeaseReleaser
 from enforcer.daemon.leases.store_comparison import StoreComparison
 from enforcer.daemon.leases.waivers import Waivers
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.usage.counts import Uses
-from enforcer.daemon.usage.idle_check import Vacancy
+from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.usage.idle_check import IdleCheck
 from enforcer.daemon.usage.readers import Readers
-from enforcer.daemon.usage.scans import Scans
+from enforcer.daemon.usage.scans import UsageScanner
 from enforcer.model.disks.resource import ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.util.clock import boot_ns
@@ -37,13 +37,13 @@ from enforcer.util.clock import boot_ns
 def make_leases(
     client: LeaseClient,
     devices: Devices,
-    uses: Uses,
+    uses: UseCounts,
     disks: DiskAccess,
     reservations: Reservations,
-    tell: Tell,
+    tell: LedgerListener,
     *,
     paths: PathChecks,
-    binding: Binding,
+    binding: TermsBinding,
     checks: GrantChecks,
     fences_itself: Callable[[], bool],
     is_stopped: Callable[[ResourceId], bool],
@@ -52,29 +52,29 @@ def make_leases(
 
     ``is_stopped(resource)``: it has uses that were stopped, because their lease was taken over.
     """
-    ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell, is_stopped)
+    ledger = LeaseLedger(client.store, devices, reservations, LunLocks(lambda: boot_ns()), tell, is_stopped)
     readers = Readers(devices.catalogue, uses, disks)
-    sharing = Sharing(ledger.held, devices.entries, uses, readers)
+    sharing = SharingChecks(ledger.held, devices.entries, uses, readers)
     kept = KeptLeases(ledger.held)
     waivers = Waivers(ledger, client.session, disks)
     partitions = PartitionTables(devices, disks)
-    freshness = Freshness(devices, uses, partitions, disks)
-    vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
-    vacancy = Vacancy(devices, uses, disks)
-    scans = Scans(devices.uses.older, uses, devices.uses.use_of)
-    releases = Releases(ledger, uses, partitions, vacancy, vetoes.cleans)
+    freshness = CacheInvalidator(devices, uses, partitions, disks)
+    vetoes = MarkChecker(client.store, devices, uses, client.me.node, disks)
+    vacancy = IdleCheck(devices, uses, disks)
+    scans = UsageScanner(devices.uses.older, uses, devices.uses.describe_use)
+    releases = LeaseReleaser(ledger, uses, partitions, vacancy, vetoes.clean_releases)
     comparison = StoreComparison(client, ledger, vetoes, freshness)
     idle = IdleLuns(ledger, paths, vacancy, vetoes, freshness, checks)
     disk_checks = DiskChecks(ledger, paths, vetoes, freshness, scans)
-    taking = Taking(
+    taking = LeaseAcquirer(
         client,
         ledger,
         releases,
         sharing=sharing,
         readers=readers,
         waivers=waivers,
-        vetoes=vetoes,
-        disks=disk_checks,
+        mark_checker=vetoes,
+        disk_checks=disk_checks,
         binding=binding,
         checks=checks,
         fences_itself=fences_itself,

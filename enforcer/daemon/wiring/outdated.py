@@ -15,21 +15,21 @@ from enforcer.kernel.tables import Tables
 
 
 @dataclass(frozen=True, kw_only=True)
-class Outdating(Feature):
+class OutdatedFeature(Feature):
     watch: OutdatedWatch
 
 
-def recall(base: Base) -> OutdatedStacks:
-    """Read what the daemon before has found. The guard's first entries need it."""
+def load_state(base: Base) -> OutdatedStacks:
+    """Load the outdated stacks that the previous daemon found. The guard's first entries need them."""
     return OutdatedStacks(base.run_dir / "outdated.json", base.me.boot_id)
 
 
-def wire(base: Base, tables: Tables, devices: Devices, stacks: OutdatedStacks) -> Outdating:
+def wire(base: Base, tables: Tables, devices: Devices, stacks: OutdatedStacks) -> OutdatedFeature:
     watch = OutdatedWatch(stacks, devices, tables, base.disks, base.me, base.recorder.notice)
-    watch.review()
+    watch.forget_stopped()
 
     def status() -> dict[str, object]:
-        found = describe(watch.review(), devices.catalogue)
+        found = describe(watch.forget_stopped(), devices.catalogue)
         return {"outdated": found} if found else {}
 
-    return Outdating(watch=watch, status=(status,), on_look=(watch.hear_look,))
+    return OutdatedFeature(watch=watch, status=(status,), on_store_read=(watch.on_snapshot,))

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from enforcer.boot.hold.members import Kind
+from enforcer.boot.hold.members import MemberKind
 from enforcer.cluster.view import ClusterView, NoCluster
-from enforcer.daemon.boot_hold.labels import Labels
+from enforcer.daemon.boot_hold.labels import LabelCache
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.health.watch import CibWatch
 from enforcer.daemon.requests.stages.consent import locate
@@ -18,12 +18,12 @@ from enforcer.model.disks.resource import Device, DevNum
 
 
 def make_watch(base: Base, devices: Devices) -> CibWatch:
-    """Call it before the view is made, which tells it of each read."""
-    labels = Labels(base.disks)
+    """Create the CIB watch. Call it before creating the view, which notifies it of each read."""
+    labels = LabelCache(base.disks)
 
     async def groups(some: Sequence[Device]) -> dict[DevNum, str]:
-        read = await labels.of(some, anew=False)
-        return {dev: f"vg:{each.name}" for dev, each in read.items() if each and each.kind is Kind.LVM}
+        read = await labels.read(some, force=False)
+        return {dev: f"vg:{each.name}" for dev, each in read.items() if each and each.kind is MemberKind.LVM}
 
     return CibWatch(devices, base.policy, partial(locate, resolve=devices.scanner.resolve), groups)
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 
-from enforcer.daemon.leases.release.release_notices import is_let_go
+from enforcer.daemon.leases.release.release_notices import is_being_released
 from enforcer.daemon.pools.late_members import LateMembers
 from enforcer.daemon.pools.older_pools import OlderPools
 from enforcer.daemon.pools.watch import PoolWatch
@@ -17,19 +17,19 @@ from enforcer.kernel.events import KernelEvent
 
 
 @dataclass(frozen=True, kw_only=True)
-class Pools(Feature):
+class PoolsFeature(Feature):
     watch: PoolWatch
     older: OlderPools
 
 
-def wire(base: Base, core: Core) -> Pools:
+def wire(base: Base, core: Core) -> PoolsFeature:
     watch = PoolWatch(core.devices, core.leases, base.disks, base.policy, base.store_state)
 
-    def hear(event: KernelEvent) -> None:
+    def on_kernel_event(event: KernelEvent) -> None:
         if event.kind is EventKind.USE_END:
-            watch.use_ended(event.dev)
+            watch.on_use_ended(event.dev)
 
-    let_go = partial(is_let_go, core.client)
+    let_go = partial(is_being_released, core.client)
     older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, let_go, core.client.store.leases)
-    late = LateMembers(core.devices, core.leases, watch.readings)
-    return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run, late.run))
+    late = LateMembers(core.devices, core.leases, watch.reader)
+    return PoolsFeature(watch=watch, older=older, on_kernel_event=(on_kernel_event,), loops=(watch.run, late.run))

@@ -7,34 +7,34 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from enforcer.audit.failures import Failures
-from enforcer.daemon.prepare.before_umount import Clearing
-from enforcer.daemon.prepare.commands import Commands
-from enforcer.daemon.prepare.outlook import Outlook
-from enforcer.daemon.prepare.preparation import Preparation
+from enforcer.audit.failures import FailureLog
+from enforcer.daemon.prepare.before_umount import UmountClearer
+from enforcer.daemon.prepare.commands import CommandRunner
+from enforcer.daemon.prepare.outlook import OutlookVerb
+from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.prepare.prepare_verbs import PrepareVerbs
-from enforcer.daemon.prepare.runs import Runs
-from enforcer.daemon.requests.stages.resolver import Resolver
+from enforcer.daemon.prepare.runs import PreparationRuns
+from enforcer.daemon.requests.stages.resolver import DeviceResolver
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 
 
 @dataclass(frozen=True, kw_only=True)
-class Preparing(Feature):
-    preparation: Preparation
+class PreparingFeature(Feature):
+    preparation: MountPreparation
 
 
 @asynccontextmanager
-async def wired(base: Base, core: Core, resolver: Resolver) -> AsyncIterator[Preparing]:
-    """Take up the runs of an earlier daemon, and end all runs at the end."""
-    commands = Commands(failures=Failures(base.run_dir))
-    runs = Runs(base.run_dir, base.recorder.notice, core.leases.uses.mounted_or_open, commands)
-    runs.take_up()
+async def wired(base: Base, core: Core, resolver: DeviceResolver) -> AsyncIterator[PreparingFeature]:
+    """Resume the runs of an earlier daemon, yield the feature, and stop all runs at exit."""
+    commands = CommandRunner(failures=FailureLog(base.run_dir))
+    runs = PreparationRuns(base.run_dir, base.recorder.notice, core.leases.uses.is_mounted_or_open, commands)
+    runs.restore()
     try:
-        clearing = Clearing(base.policy, core.devices.catalogue, commands, base.recorder.tell)
-        preparation = Preparation(base.policy, runs, resolver.find, clearing)
-        outlook = Outlook(base.policy, preparation, base.store_state, core.view, lambda: core.devices.known)
+        clearing = UmountClearer(base.policy, core.devices.catalogue, commands, base.recorder.notify_caller)
+        preparation = MountPreparation(base.policy, runs, resolver.resolve, clearing)
+        outlook = OutlookVerb(base.policy, preparation, base.store_state, core.view, lambda: core.devices.known)
         verbs = {**PrepareVerbs(preparation).verbs(), "prepare-outlook": outlook.answer}
-        yield Preparing(preparation=preparation, acting=verbs, on_kernel_event=(preparation.heard,))
+        yield PreparingFeature(preparation=preparation, acting=verbs, on_kernel_event=(preparation.on_event,))
     finally:
         await runs.close()

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from enforcer.daemon.reservations.entries import Entries
+from enforcer.daemon.reservations.entries import UnmatchedEntries
 from enforcer.daemon.reservations.evict_verbs import EvictVerbs
-from enforcer.daemon.status.left_verb import LeftVerb
+from enforcer.daemon.status.left_verb import LeftoverKeysVerb
 from enforcer.daemon.status.trial_verb import TrialVerb
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
@@ -16,10 +16,12 @@ from enforcer.daemon.wiring.feature import Feature
 
 @asynccontextmanager
 async def wired(base: Base, core: Core) -> AsyncIterator[Feature]:
-    """Let a trial remove its keys at the end."""
-    trials = TrialVerb(core.devices.catalogue, core.leases.idle, core.reservations, base.store, base.recorder.notice)
+    """Yield the feature, and let a trial remove its keys at exit."""
+    trials = TrialVerb(
+        core.devices.catalogue, core.leases.idle_luns, core.reservations, base.store, base.recorder.notice
+    )
     evictions = EvictVerbs(core.reservations, base.store, base.reserved)
-    left = LeftVerb(core.reservations, core.leases, base.reserved.keys)
+    left = LeftoverKeysVerb(core.reservations, core.leases, base.reserved.keys)
     try:
         yield Feature(
             acting={
@@ -29,7 +31,7 @@ async def wired(base: Base, core: Core) -> AsyncIterator[Feature]:
                 "evict-status": evictions.status,
             },
             status=(left.status,),
-            findings=(Entries(base.reserved.masks, core.devices, base.policy, base.start.root).findings,),
+            findings=(UnmatchedEntries(base.reserved.masks, core.devices, base.policy, base.start.root).findings,),
         )
     finally:
         await trials.close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Wires the reserves of the run and state directories, and the findings of a filesystem without room."""
+"""Wires the reserves of the run and state directories, and the findings of a full filesystem."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from enforcer.daemon.wiring.feature import Feature
 def wire(base: Base) -> Feature:
     state_dir, log_dir = Path(base.settings.paths.state_dir), Path(base.settings.paths.log_dir)
     return Feature(
-        findings=(partial(findings.of_run, base.run_dir), partial(findings.of_audit_log, base.recorder.log, log_dir)),
+        findings=(
+            partial(findings.run_dir_findings, base.run_dir),
+            partial(findings.audit_log_findings, base.recorder.log, log_dir),
+        ),
         early_loops=(
             partial(upkeep.keep_reserve, base.run_dir),
             partial(upkeep.keep_reserve, state_dir),

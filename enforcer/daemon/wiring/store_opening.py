@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Opens the lease store at the start. Without room in the state directory the daemon starts all the same.
+"""Open the lease store at the start, even if the state directory has no space.
 
-A daemon that gave up would leave the node without a gate. This one refuses guarded devices until there is room.
+A daemon that gave up would leave the node without a gate. This one refuses guarded devices until there is space.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import asyncio
 import logging
 from pathlib import Path
 
-from enforcer.daemon.base.tasks import Tasks
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.base.tasks import DaemonTasks
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.linux.files import room
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import StoreUnavailable
@@ -19,22 +19,22 @@ from enforcer.util.errors import StoreUnavailable
 log = logging.getLogger(__name__)
 
 
-async def open_store(store: LeaseStore, state: StoreState, state_dir: Path, tasks: Tasks) -> None:
-    """Open it now, or once there is room. Raises StoreUnavailable for any other trouble."""
+async def open_store(store: LeaseStore, state: StoreHealth, state_dir: Path, tasks: DaemonTasks) -> None:
+    """Open the store now, or once there is space. Raises StoreUnavailable for any other error."""
     try:
         await store.open()
     except StoreUnavailable as error:
-        lack = await asyncio.to_thread(room.lack_at, state_dir)
+        lack = await asyncio.to_thread(room.probe_space, state_dir)
         if lack is None:
             raise
         log.error("guarded devices are refused until there is room: %s", lack)
-        state.trouble = str(error)
+        state.error = str(error)
         tasks.start(_open_later(store, state_dir, tasks))
 
 
-async def _open_later(store: LeaseStore, state_dir: Path, tasks: Tasks) -> None:
-    while await asyncio.to_thread(room.lack_at, state_dir):  # noqa: ASYNC110, no event tells of room
-        await asyncio.sleep(room.AGAIN_S)
+async def _open_later(store: LeaseStore, state_dir: Path, tasks: DaemonTasks) -> None:
+    while await asyncio.to_thread(room.probe_space, state_dir):  # noqa: ASYNC110, no event tells of room
+        await asyncio.sleep(room.RETRY_S)
     try:
         await store.open()
     except StoreUnavailable as error:

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The files that make a node use Kubernetes as its lease store. They are planned first, and written all or none."""
+"""The files that make a node use Kubernetes as its lease store.
+
+They are planned first, and written all or none.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,14 @@ from typing import Any
 from enforcer import settings
 from enforcer.install import layout
 from enforcer.install.kubernetes import kubelet
-from enforcer.install.kubernetes.kubeconfig import Access
+from enforcer.install.kubernetes.kubeconfig import KubeconfigAccess
 from enforcer.install.pair import settings_file
 from enforcer.linux.files import atomic_file
 from enforcer.policy import parse
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
 from enforcer.policy.editing.generate import LEASE_DEFAULTS, LENIENT_DEFAULTS
 from enforcer.policy.rules import Defaults, Policy
-from enforcer.settings import SETTINGS, Settings, SettingsErrors, Store, StoreKind
+from enforcer.settings import SETTINGS, Settings, SettingsErrors, StoreKind, StoreSettings
 from enforcer.util.errors import BadConfiguration
 
 TIMES = {"ttl": "40s", "renew": "10s"}  # as a kubelet renews its own Lease
@@ -43,7 +46,7 @@ Before={units}
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class PlannedFile:
     """A file's content. ``mode`` counts for a new or private file. ``lines`` are the settings that are new in it."""
 
     path: Path
@@ -51,28 +54,33 @@ class Planned:
     mode: int = 0o644
     lines: tuple[str, ...] = ()
 
-    def is_there(self) -> bool:
-        """Whether the file has this content already. Raises OSError."""
+    def is_up_to_date(self) -> bool:
+        """Return True if the file has this content already.
+
+        Raises OSError.
+        """
         return self.path.exists() and self.path.read_bytes() == self.content
 
 
-def plan(root: Path, access: Access, unit: str, *, audit: bool = False) -> tuple[Settings, Policy, list[Planned]]:
-    """The new settings and policy, and all files in the order of writing, the rule last.
+def plan(
+    root: Path, access: KubeconfigAccess, unit: str, *, audit: bool = False
+) -> tuple[Settings, Policy, list[PlannedFile]]:
+    """Return the new settings and policy, and all files in the order of writing, the rule last.
 
-    With ``audit``, a new policy file only records. The returned policy is the one after its promotion.
-    Raises EnforcerError, OSError.
+    With ``audit``, a new policy file only records. The returned policy is the one after its promotion. Raises
+    EnforcerError, OSError.
     """
     file = root / layout.SETTINGS.lstrip("/")
     store: dict[str, object] = {"kind": "kubernetes", "endpoints": [access.endpoint]}
     copies = []
     for key, (name, mode) in _COPIES.items():
         if isinstance(pem := getattr(access, key), bytes):
-            copies.append(Planned(file.with_name(name), pem, mode))
+            copies.append(PlannedFile(file.with_name(name), pem, mode))
         store[key] = "" if pem is None else str(pem if isinstance(pem, Path) else file.with_name(name))
     if access.server_name:
         store["server_name"] = access.server_name
     chosen, edited = _settings(file, access.node, store)
-    order = _unless_there(root / ORDER, order_text(unit))
+    order = _existing_or_new(root / ORDER, order_text(unit))
     policy, rule = _policy(chosen.paths.policy_dirs, audit=audit)
     return chosen, policy, [*copies, order, edited, rule]
 
@@ -83,13 +91,16 @@ def order_text(unit: str = "") -> str:
     return _ORDER_TEXT.format(units=" ".join(f"{name}.service" for name in names if name))
 
 
-def _unless_there(path: Path, text: str) -> Planned:
-    """The administrator may have edited this file."""
-    return Planned(path, path.read_bytes() if path.exists() else text.encode())
+def _existing_or_new(path: Path, text: str) -> PlannedFile:
+    """Plan a file, but keep an existing one, which the administrator may have edited."""
+    return PlannedFile(path, path.read_bytes() if path.exists() else text.encode())
 
 
-def _settings(file: Path, node: str, store: Mapping[str, object]) -> tuple[Settings, Planned]:
-    """The old file need not be in order, because the new values may be all that it lacks."""
+def _settings(file: Path, node: str, store: Mapping[str, object]) -> tuple[Settings, PlannedFile]:
+    """Plan the settings file.
+
+    The old one need not be valid, because the new values may be all that it lacks.
+    """
     problems: list[Problem] = []
     old = read_bytes(str(file), problems) if os.path.lexists(file) else settings.listing().encode()
     document = parse_bytes(old or b"", str(file))
@@ -106,7 +117,7 @@ def _settings(file: Path, node: str, store: Mapping[str, object]) -> tuple[Setti
     wanted = {("node", "name"): node, **{("store", key): value for key, value in store.items()}}
     for place, value in wanted.items():
         if place in stated and not _agrees(stated[place], value):
-            raise _in_the_way(f"{file}:{document.line(place)}", place, stated[place], value)
+            raise _conflict_error(f"{file}:{document.line(place)}", place, stated[place], value)
     missing = {place: value for place, value in wanted.items() if value and place not in stated}
     edit = settings_file.with_values(file, old.decode(), missing)
     try:
@@ -115,15 +126,15 @@ def _settings(file: Path, node: str, store: Mapping[str, object]) -> tuple[Setti
         first = error.problems[0]
         what = f"{file} would be invalid with the kubernetes store: {first.message}"
         raise BadConfiguration(what, hint=first.remedy or "enforcer config check") from None
-    return chosen, Planned(file, edit.text.encode() if edit.lines else old, lines=edit.lines)
+    return chosen, PlannedFile(file, edit.text.encode() if edit.lines else old, lines=edit.lines)
 
 
 def _agrees(stated: object, wanted: object) -> bool:
-    """The administrator may have added more API servers."""
+    """Compare two values, allowing for API servers that the administrator has added."""
     return wanted[0] in stated if isinstance(stated, list) and isinstance(wanted, list) else stated == wanted
 
 
-def _in_the_way(where: str, place: tuple[str, str], stated: object, wanted: object) -> BadConfiguration:
+def _conflict_error(where: str, place: tuple[str, str], stated: object, wanted: object) -> BadConfiguration:
     section, key = place
     if key == "kind":
         hint = "nodes with different stores do not see each other's leases; drain all, then remove [store]"
@@ -137,14 +148,17 @@ def _in_the_way(where: str, place: tuple[str, str], stated: object, wanted: obje
     return BadConfiguration(what, hint=f"{drain}remove that line, and run this again")
 
 
-def _policy(directories: Sequence[str], *, audit: bool) -> tuple[Policy, Planned]:
-    """The policy with our file, which is for the last directory. With a mistake, the daemon would not start."""
+def _policy(directories: Sequence[str], *, audit: bool) -> tuple[Policy, PlannedFile]:
+    """Return the policy with our file, which is for the last directory.
+
+    With an error in it, the daemon would not start.
+    """
     if not directories:
         raise BadConfiguration("[paths] policy_dirs is empty, so no rule can be added", hint="remove that line")
     path = Path(directories[-1], layout.KUBERNETES_POLICY.stem)
     policy = parse.load([*directories, *([] if path.exists() else [layout.KUBERNETES_POLICY])])
     is_stated = not path.exists() and "multi_attached" in stated_defaults(parse.load(directories))
-    return policy, _unless_there(path, first_rule(audit=audit, leases=not is_stated))
+    return policy, _existing_or_new(path, first_rule(audit=audit, leases=not is_stated))
 
 
 def first_rule(*, audit: bool, leases: bool = True) -> str:
@@ -167,8 +181,11 @@ def stated_defaults(policy: Policy) -> set[str]:
 
 
 @contextlib.contextmanager
-def on_trial(store: Store, access: Access) -> Iterator[Store]:
-    """The same store with temporary copies of what is embedded, to try it before anything is written."""
+def trial_store(store: StoreSettings, access: KubeconfigAccess) -> Iterator[StoreSettings]:
+    """Yield the store with temporary copies of the embedded credentials.
+
+    That allows a trial before anything is written.
+    """
     with tempfile.TemporaryDirectory() as place:
         paths: dict[str, Any] = {key: str(pem) for key in _COPIES if isinstance(pem := getattr(access, key), Path)}
         for key in _COPIES:
@@ -178,7 +195,7 @@ def on_trial(store: Store, access: Access) -> Iterator[Store]:
         yield replace(store, **paths)
 
 
-def write(files: Sequence[Planned]) -> None:
+def write(files: Sequence[PlannedFile]) -> None:
     """Write all files. After an error or Ctrl-C, those that were written are put back. Raises OSError."""
     with contextlib.ExitStack() as undo:
         for file in files:

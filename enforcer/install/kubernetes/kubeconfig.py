@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads a kubelet's kubeconfig: where the API server is, and how this node proves there who it is.
+"""Reads a kubelet's kubeconfig: the API server's address, and this node's credentials.
 
 Only ``enforcer setup`` reads it. No message quotes its text, because that may hold a key or a token.
 """
@@ -21,13 +21,13 @@ from enforcer.stores.http import certificates
 from enforcer.stores.kubernetes.connection.exec_plugin import TOKEN
 from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
 
-MOST_BYTES = 1 << 20
+MAX_BYTES = 1 << 20
 _NODE = "system:node:"
 _SERVER = re.compile(r"(?:https://)?([\w.-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?/?", re.ASCII)
-_KUBELETS = "name the kubelet's own file with --kubeconfig"
-_JOIN = "wait until kubectl get nodes shows this node, and run this again"
-_BY_HAND = "write [store] yourself, as enforcer.toml(5) says"
-_OTHER_PROOFS = {
+_KUBECONFIG_HINT = "name the kubelet's own file with --kubeconfig"
+_JOIN_HINT = "wait until kubectl get nodes shows this node, and run this again"
+_MANUAL_HINT = "write [store] yourself, as enforcer.toml(5) says"
+_UNSUPPORTED_CREDENTIALS = {
     "auth-provider": "an auth-provider, which only Go programs can use",
     "password": "a password, which no API server takes any more",
 }
@@ -37,8 +37,11 @@ Pem = Path | bytes  # a file, or what is embedded
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
-    """The current context of a kubeconfig. Without a certificate, only the API server can tell ``node``."""
+class KubeconfigAccess:
+    """The current context of a kubeconfig.
+
+    Without a certificate, only the API server knows ``node``.
+    """
 
     node: str
     endpoint: str
@@ -50,8 +53,11 @@ class Access:
     exec_file: bytes | None = field(default=None, repr=False)
 
 
-def read(file: Path, of_kubelet: Mapping[str, str] | None = None) -> Access:
-    """``of_kubelet`` is the kubelet's environment. Raises EnforcerError, OSError."""
+def read(file: Path, kubelet_env: Mapping[str, str] | None = None) -> KubeconfigAccess:
+    """Read the current context of a kubeconfig.
+
+    ``kubelet_env`` is the kubelet's environment. Raises EnforcerError, OSError.
+    """
     content, status = _content(file)
     config = _parse(file, content)
     context = _entry(file, config, "context", config.get("current-context"))
@@ -63,28 +69,28 @@ def read(file: Path, of_kubelet: Mapping[str, str] | None = None) -> Access:
         raise BadConfiguration(f"{file} {what}, so any server could hand out leases", hint=hint)
     cert, key = _pem(file, user, "client-certificate"), _pem(file, user, "client-key")
     if not isinstance(server_name := cluster.get("tls-server-name") or "", str):
-        raise BadConfiguration(f"tls-server-name in {file} is not a name", hint=f"correct it, or {_KUBELETS}")
-    access = Access("", endpoint, server_name, ca, None, None)
+        raise BadConfiguration(f"tls-server-name in {file} is not a name", hint=f"correct it, or {_KUBECONFIG_HINT}")
+    access = KubeconfigAccess("", endpoint, server_name, ca, None, None)
     if cert and key:  # the order is that of client-go and the API server
         return replace(access, node=_node(file, cert), cert=cert, key=key)
     if token := _path(file, user, "tokenFile") or _token(file, user):
         return replace(access, token_file=token)
     if not user.get("exec"):
-        raise _without_proof(file, user)
+        raise _no_credentials_error(file, user)
     if status.st_uid not in (0, os.geteuid()) or status.st_mode & 0o022:
         what = f"{file} names a program that root would run, and others can change it"
         raise BadConfiguration(
             what, hint=f"check its content; then chown root {quote(str(file))}; chmod go-w {quote(str(file))}"
         )
-    return replace(access, exec_file=plugin.described(file, user["exec"], cluster, of_kubelet or {}))
+    return replace(access, exec_file=plugin.describe(file, user["exec"], cluster, kubelet_env or {}))
 
 
 def node_of(proof: str, user: str, groups: Sequence[str]) -> str:
     """Return the node's name of a kubelet's identity. ``proof`` is for the message. Raises BadConfiguration."""
     if not user.startswith(_NODE) or user == _NODE:
-        raise BadConfiguration(f"{proof} is that of {user!r}, not of {_NODE}NAME", hint=_KUBELETS)
+        raise BadConfiguration(f"{proof} is that of {user!r}, not of {_NODE}NAME", hint=_KUBECONFIG_HINT)
     if "system:nodes" not in groups:
-        raise BadConfiguration(f"{proof} is not in the group system:nodes", hint=_KUBELETS)
+        raise BadConfiguration(f"{proof} is not in the group system:nodes", hint=_KUBECONFIG_HINT)
     return user.removeprefix(_NODE)
 
 
@@ -92,13 +98,13 @@ def _content(file: Path) -> tuple[bytes, os.stat_result]:
     try:
         descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
     except FileNotFoundError:
-        hint = f"if this node is still joining, {_JOIN}; otherwise {_KUBELETS}"
+        hint = f"if this node is still joining, {_JOIN_HINT}; otherwise {_KUBECONFIG_HINT}"
         raise PrerequisiteMissing(f"{file} is not there", hint=hint) from None
     try:
         found = os.fstat(descriptor)
-        if not stat.S_ISREG(found.st_mode) or found.st_size > MOST_BYTES:
-            raise BadConfiguration(f"{file} is not a regular file of at most 1 MiB", hint=_KUBELETS)
-        return os.read(descriptor, MOST_BYTES), found
+        if not stat.S_ISREG(found.st_mode) or found.st_size > MAX_BYTES:
+            raise BadConfiguration(f"{file} is not a regular file of at most 1 MiB", hint=_KUBECONFIG_HINT)
+        return os.read(descriptor, MAX_BYTES), found
     finally:
         os.close(descriptor)
 
@@ -109,7 +115,7 @@ def _parse(file: Path, content: bytes) -> Table:
     except (ValueError, RecursionError):
         config = _yaml(file, content)
     if not isinstance(config, dict) or "clusters" not in config:
-        raise BadConfiguration(f"{file} is not a kubeconfig: it has no clusters", hint=_KUBELETS)
+        raise BadConfiguration(f"{file} is not a kubeconfig: it has no clusters", hint=_KUBECONFIG_HINT)
     return config
 
 
@@ -124,27 +130,27 @@ def _yaml(file: Path, content: bytes) -> object:
     except Exception as error:  # bad dates, tags and deep nesting raise no YAMLError
         mark = getattr(error, "problem_mark", None)
         where = f"{file}:{mark.line + 1}" if mark else file
-        raise BadConfiguration(f"{where} is neither YAML nor JSON", hint=f"correct it, or {_KUBELETS}") from None
+        raise BadConfiguration(f"{where} is neither YAML nor JSON", hint=f"correct it, or {_KUBECONFIG_HINT}") from None
 
 
 def _entry(file: Path, config: Table, kind: str, name: object) -> dict[str, object]:
     """The values of the context, cluster or user of that name."""
     listed = config.get(f"{kind}s")
     if not isinstance(name, str | int) or name == "":
-        raise BadConfiguration(f"{file} does not say which {kind} is the current one", hint=_KUBELETS)
+        raise BadConfiguration(f"{file} does not say which {kind} is the current one", hint=_KUBECONFIG_HINT)
     for each in listed if isinstance(listed, list) else ():
         if isinstance(each, dict) and each.get("name") == name and isinstance(found := each.get(kind), dict):
             return found
-    raise BadConfiguration(f"{file} has no {kind} {name!r}", hint=_KUBELETS)
+    raise BadConfiguration(f"{file} has no {kind} {name!r}", hint=_KUBECONFIG_HINT)
 
 
 def _endpoint(file: Path, cluster: Table) -> str:
     if cluster.get("proxy-url"):
-        raise BadConfiguration(f"{file} has a proxy-url, and the lease store uses no proxy", hint=_BY_HAND)
+        raise BadConfiguration(f"{file} has a proxy-url, and the lease store uses no proxy", hint=_MANUAL_HINT)
     server = cluster.get("server")
     found = _SERVER.fullmatch(server) if isinstance(server, str) else None
     if not found or not 0 < (port := int(found[2] or 443)) < 65536:
-        raise BadConfiguration(f"the server in {file} is not of the form https://HOST:PORT", hint=_BY_HAND)
+        raise BadConfiguration(f"the server in {file} is not of the form https://HOST:PORT", hint=_MANUAL_HINT)
     return f"https://{found[1]}:{port}"
 
 
@@ -153,14 +159,16 @@ def _pem(file: Path, table: Table, key: str) -> Pem | None:
         try:
             return base64.b64decode("".join(data.split()) if isinstance(data, str) else "?", validate=True)
         except ValueError:
-            raise BadConfiguration(f"{key}-data in {file} is not base64", hint=f"correct it, or {_KUBELETS}") from None
+            raise BadConfiguration(
+                f"{key}-data in {file} is not base64", hint=f"correct it, or {_KUBECONFIG_HINT}"
+            ) from None
     return _path(file, table, key)
 
 
 def _path(file: Path, table: Table, key: str) -> Path | None:
     path = table.get(key)
     if path and not (isinstance(path, str) and path.isprintable()):
-        raise BadConfiguration(f"{key} in {file} is not a path", hint=f"correct it, or {_KUBELETS}")
+        raise BadConfiguration(f"{key} in {file} is not a path", hint=f"correct it, or {_KUBECONFIG_HINT}")
     # A link is not followed: the kubelet points it to each new certificate.
     return Path(os.path.normpath(file.absolute().parent / str(path))) if path else None
 
@@ -168,15 +176,15 @@ def _path(file: Path, table: Table, key: str) -> Path | None:
 def _token(file: Path, user: Table) -> bytes:
     token = user.get("token") or ""
     if not isinstance(token, str) or (token and not TOKEN.fullmatch(token)):
-        raise BadConfiguration(f"token in {file} is not a token", hint=f"correct it, or {_KUBELETS}")
+        raise BadConfiguration(f"token in {file} is not a token", hint=f"correct it, or {_KUBECONFIG_HINT}")
     if re.fullmatch(r"[a-z0-9]{6}\.[a-z0-9]{16}", token):
-        raise BadConfiguration(f"{file} has a bootstrap token, which serves only for joining", hint=_JOIN)
+        raise BadConfiguration(f"{file} has a bootstrap token, which serves only for joining", hint=_JOIN_HINT)
     return token.encode()
 
 
-def _without_proof(file: Path, user: Table) -> BadConfiguration:
+def _no_credentials_error(file: Path, user: Table) -> BadConfiguration:
     what = "no client certificate with its key, no token and no exec plug-in"
-    what = next((words for key, words in _OTHER_PROOFS.items() if user.get(key)), what)
+    what = next((words for key, words in _UNSUPPORTED_CREDENTIALS.items() if user.get(key)), what)
     hint = (
         "copy the file, give its user an exec plug-in (kubelogin for oidc), a tokenFile or a client certificate "
         f"for {_NODE}NAME, and name the copy with --kubeconfig"
@@ -189,5 +197,5 @@ def _node(file: Path, cert: Pem) -> str:
         user, groups = certificates.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
     except ValueError:
         what = cert if isinstance(cert, Path) else f"client-certificate-data in {file}"
-        raise BadConfiguration(f"{what} holds no certificate", hint=_KUBELETS) from None
+        raise BadConfiguration(f"{what} holds no certificate", hint=_KUBECONFIG_HINT) from None
     return node_of(f"the certificate of {file}", user, groups)

@@ -14,7 +14,7 @@ from enforcer.model.disks.resource import Device
 from enforcer.model.lease import Lease, NodeRecord
 from enforcer.policy.lun_masks import LunMasks
 from enforcer.stores.sanlock import records
-from enforcer.stores.sanlock.area import Area, Delta
+from enforcer.stores.sanlock.area import DeltaLease, RecordArea
 from enforcer.util.errors import EnforcerError, UsageError
 
 FIRST_HOST = 1
@@ -37,9 +37,9 @@ def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -
             raise UsageError(what, hint="name only the LUNs with data, and keep the leases on a LUN of their own")
 
 
-def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
+def persistent_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
     """Find a name that means the same disk after a reboot, and never one of its paths. With a WWN, no copy has it."""
-    if own := pair_links.own_link(f"/dev/{disk.name}", root):
+    if own := pair_links.wwn_link(f"/dev/{disk.name}", root):
         return own
     links = pair_links.names(f"/dev/{disk.name}", root)
     of_map = [name for name in links if name.startswith("dm-uuid-")]
@@ -53,12 +53,14 @@ def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
     return f"/dev/disk/by-id/{links[0]}"
 
 
-def is_blank(area: Area, node: str, host_id: int, *, joined_before: bool) -> bool:
-    """True if this node has to make the area, False if it can join it. ``joined_before``: its settings say so already.
+def is_blank(area: RecordArea, node: str, host_id: int, *, joined_before: bool) -> bool:
+    """Return True if this node has to make the area, False if it can join it.
+
+    ``joined_before`` means that its settings name the area already.
 
     Only one host id makes it. Otherwise two nodes could do so at once, or on two disks that they take for one.
     """
-    what, ours = area.occupied()
+    what, ours = area.format_blocker()
     if ours:
         _check_free(area, node, host_id, joined_before)
     elif what:
@@ -72,7 +74,7 @@ def is_blank(area: Area, node: str, host_id: int, *, joined_before: bool) -> boo
     return not ours
 
 
-def told(area: Area) -> tuple[list[NodeRecord], tuple[Lease, ...]]:
+def read_nodes_and_leases(area: RecordArea) -> tuple[list[NodeRecord], tuple[Lease, ...]]:
     """Read the nodes and the leases of an area that is not blank. A node is live until it leaves the lock space."""
     image = area.read()
     found = records.load(image.body)
@@ -89,13 +91,13 @@ def check_writable(device: str) -> None:
         raise EnforcerError(f"{device} cannot be written: {error.strerror}", hint=hint) from None
 
 
-def _check_free(area: Area, node: str, host_id: int, joined_before: bool) -> None:
+def _check_free(area: RecordArea, node: str, host_id: int, joined_before: bool) -> None:
     image = area.read()
     joined = {number for number, delta in image.deltas.items() if delta.timestamp}
     entries = records.load(image.body).nodes
     free = min(image.deltas.keys() - joined - {entry.host_id for entry in entries.values()}, default="another")
     user = next((name for name, entry in entries.items() if entry.host_id == host_id), "")
-    is_taken = host_id in joined and not joined_before and (user or _renews(area, host_id, image.deltas[host_id]))
+    is_taken = host_id in joined and not joined_before and (user or _is_renewing(area, host_id, image.deltas[host_id]))
     if is_taken or user not in ("", node):
         hint = f"use --host-id {free}"
         if user:
@@ -108,8 +110,11 @@ def _check_free(area: Area, node: str, host_id: int, joined_before: bool) -> Non
         raise EnforcerError(f"a node with the name {node} is host id {entries[node].host_id} already", hint=hint)
 
 
-def _renews(area: Area, host_id: int, before: Delta) -> bool:
-    """Tell a node that is just joining from a retired one. Before sanlock takes a host id, it watches much longer."""
+def _is_renewing(area: RecordArea, host_id: int, before: DeltaLease) -> bool:
+    """Return True if a host id is being renewed, as by a joining node and not by a retired one.
+
+    Before sanlock takes a host id, it watches much longer.
+    """
     end_s = time.monotonic() + 3 * before.io_timeout_s + 1
     while area.deltas()[host_id] == before:
         if time.monotonic() > end_s:

@@ -14,9 +14,10 @@ from pathlib import Path
 from enforcer.settings.sections import CONFIRM
 
 _BY_ID = "/dev/disk/by-id/"
-_OF_MAP = r"dm-uuid-(part\d+-)?mpath-"
-_OWN = (_OF_MAP, "wwn-", r"nvme-(eui|uuid|nvme)\.")  # the best first: at boot, a single path has a map's wwn- link
-_BY_HARDWARE = re.compile(rf"{_BY_ID}({_OF_MAP}|(?!dm-|md-|lvm-))")
+_MAP_PREFIX = r"dm-uuid-(part\d+-)?mpath-"
+# The best first: at boot, a single path has a map's wwn- link.
+_WWN_PREFIXES = (_MAP_PREFIX, "wwn-", r"nvme-(eui|uuid|nvme)\.")
+_BY_HARDWARE = re.compile(rf"{_BY_ID}({_MAP_PREFIX}|(?!dm-|md-|lvm-))")
 
 
 def names(device: str, root: Path) -> list[str]:
@@ -25,13 +26,13 @@ def names(device: str, root: Path) -> list[str]:
     return sorted(link.name for link in (root / _BY_ID[1:]).glob("*") if os.path.realpath(link) == node)
 
 
-def own_link(device: str, root: Path = Path("/")) -> str:
+def wwn_link(device: str, root: Path = Path("/")) -> str:
     """The link with the WWN, or "" if there is none. A path of a multipath map gets that of the map."""
     links = names(device, root)
     kernel_name = Path(os.path.realpath(root / device.lstrip("/"))).name
     for holder in (root / "sys/class/block" / kernel_name / "holders").glob("*"):
         links += [name for name in names(f"/dev/{holder.name}", root) if name.startswith("dm-uuid-mpath-")]
-    for kind in _OWN:
+    for kind in _WWN_PREFIXES:
         if found := [_BY_ID + name for name in links if re.match(kind, name)]:
             return device if device in found else found[0]
     return ""
@@ -39,7 +40,7 @@ def own_link(device: str, root: Path = Path("/")) -> str:
 
 def warnings(device: str, root: Path = Path("/")) -> list[tuple[str, str]]:
     """Warn of any other name in the settings, with the remedy. sanlock takes no new name while it is joined."""
-    better = own_link(device, root)
+    better = wwn_link(device, root)
     by_hardware = _BY_HARDWARE.match(device)
     if better == device or (not better and (by_hardware or not device.startswith("/dev/"))):
         return []

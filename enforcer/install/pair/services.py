@@ -11,8 +11,8 @@ from pathlib import Path
 
 from enforcer.install import _sanlock_name, units
 from enforcer.install.pair import watchdogs
-from enforcer.install.pair.settings_file import Edit
-from enforcer.linux.distribution import text_of
+from enforcer.install.pair.settings_file import FileEdit
+from enforcer.linux.distribution import read_text_or_empty
 from enforcer.linux.processes import run
 from enforcer.util import pasted as util_pasted
 from enforcer.util.errors import EnforcerError, PrerequisiteMissing
@@ -25,7 +25,7 @@ START_OURS: tuple[Command, ...] = (
     ("systemctl", "enable", "--now", "enforcerd"),
 )
 OPTIONS = "etc/default/sanlock"  # Debian's, which switch the watchdog off
-WITHIN_S = 180.0
+TIMEOUT_S = 180.0
 _WATCHDOG_OFF = re.compile(r"^(\s*sanlock_opts=[^#\n]*-w ?)0(.*)$", re.MULTILINE)
 
 
@@ -33,12 +33,12 @@ def run_command(command: Sequence[str]) -> tuple[int, str]:
     """Run a command that Ctrl-C does not reach."""
     path = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin"  # su(1) keeps a user's $PATH
     try:
-        code, said = run.run_unkilled(command, WITHIN_S, env={**os.environ, "PATH": path}, keep=1 << 16)
+        code, output = run.run_without_kill(command, TIMEOUT_S, env={**os.environ, "PATH": path}, keep=1 << 16)
     except OSError as error:
         return 127, f"{command[0]}: {error.strerror}"
     except run.TimeoutExpired:
-        return 124, f"it has not ended within {WITHIN_S:.0f} s"
-    return code, said.decode(errors="backslashreplace").strip()
+        return 124, f"it has not ended within {TIMEOUT_S:.0f} s"
+    return code, output.decode(errors="backslashreplace").strip()
 
 
 def old_sanlock(runner: Runner = run_command) -> str:
@@ -48,14 +48,20 @@ def old_sanlock(runner: Runner = run_command) -> str:
 
 
 def _is_softdog(place: Path) -> bool:
-    """A kernel without CONFIG_WATCHDOG_SYSFS tells no identity. There, softdog is the one without a parent device."""
-    if identity := text_of(place / "identity").strip():
+    """Return True if a watchdog is softdog.
+
+    A kernel without CONFIG_WATCHDOG_SYSFS reports no identity. There, softdog is the one without a parent device.
+    """
+    if identity := read_text_or_empty(place / "identity").strip():
         return identity == "Software Watchdog"
     return not (place / "device").exists() and (place.parents[2] / "module/softdog").exists()
 
 
-class Services:
-    """Those of the node below ``root``. Methods raise EnforcerError."""
+class PairServices:
+    """The services of the node below ``root``.
+
+    Methods raise EnforcerError.
+    """
 
     def __init__(self, runner: Runner = run_command, root: Path = Path("/")) -> None:
         self._runner, self._root = runner, root
@@ -71,11 +77,11 @@ class Services:
     def check(self) -> str:
         """Check that the units are installed, and that there is a watchdog. Returns a warning, or ""."""
         names = ("wdmd", "sanlock", *OURS)
-        code, said = self._runner(("systemctl", "show", "--value", "-p", "LoadState", *names))
+        code, output = self._runner(("systemctl", "show", "--value", "-p", "LoadState", *names))
         if code:
-            reason = said.partition("\n")[0]
+            reason = output.partition("\n")[0]
             raise PrerequisiteMissing(f"systemd does not answer: {reason}", hint="docs/sanlock.md has the single steps")
-        for name, state in zip(names, said.split(), strict=False):
+        for name, state in zip(names, output.split(), strict=False):
             if state != "loaded":
                 install = "enforcer setup" if name in OURS else "install the package sanlock, which has wdmd too"
                 hint = f"systemctl unmask {name}" if state == "masked" else install
@@ -87,7 +93,10 @@ class Services:
         return self._softdog_warning(taken)
 
     def _softdog_warning(self, taken: set[str]) -> str:
-        """Debian's wdmd loads softdog if it finds no watchdog. No device is opened here: that would start it."""
+        """Return a warning if wdmd would take softdog, or "".
+
+        Debian's wdmd loads softdog if it finds no watchdog. No device is opened here: that would start it.
+        """
         found = sorted(x for x in (self._root / "sys/class/watchdog").glob("watchdog*") if x.name not in taken)
         soft = [place for place in found if _is_softdog(place)]
         if not soft or soft[0] != found[0]:  # wdmd takes the first
@@ -101,29 +110,31 @@ class Services:
         danger = "It cannot reset a kernel that hangs, so a node that counts as dead may still write"
         return f"/dev/{soft[0].name} is softdog, and no hardware watchdog. {danger}. {remedy}."
 
-    def sanlock_options(self) -> Edit | None:
+    def sanlock_options(self) -> FileEdit | None:
         """The change by which sanlock uses the watchdog, if its options need one. Raises OSError too."""
         file = self._root / OPTIONS
         text = file.read_text() if file.exists() else ""
         lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
         if not lines:
             return None
-        if pasted := util_pasted.outside_comments(file.read_text("utf-8-sig")):
+        if pasted := util_pasted.find_outside_comments(file.read_text("utf-8-sig")):
             line, odd = pasted
-            raise EnforcerError(f"{file}:{line} has {util_pasted.named(odd)}", hint=util_pasted.remedy(odd))
+            raise EnforcerError(
+                f"{file}:{line} has {util_pasted.describe_character(odd)}", hint=util_pasted.remedy(odd)
+            )
         edited = _WATCHDOG_OFF.sub(r"\g<1>1\2", text)
         if _WATCHDOG_OFF.search(edited):
             raise EnforcerError(f"{file} cannot be edited safely", hint="take each -w 0 out of it, and run this again")
-        return Edit(file, edited, lines)
+        return FileEdit(file, edited, lines)
 
-    def sanlock_name(self) -> Edit | None:
+    def sanlock_name(self) -> FileEdit | None:
         """Make the drop-in by which an old sanlock keeps its name over a crash, if it needs one."""
         if not old_sanlock(self._runner) or _sanlock_name.is_named(self._root):
             return None
         lines = _sanlock_name.drop_in(self._runner(("systemctl", "cat", "sanlock"))[1])
-        return Edit(self._root / _sanlock_name.DROP_IN, "\n".join([*lines, ""]), tuple(lines)) if lines else None
+        return FileEdit(self._root / _sanlock_name.DROP_IN, "\n".join([*lines, ""]), tuple(lines)) if lines else None
 
-    def start_sanlock(self) -> tuple[Command, ...]:
+    def sanlock_start_commands(self) -> tuple[Command, ...]:
         """List the commands after which sanlock runs with the watchdog. In a lock space, its name waits for a boot."""
         start = ("systemctl", "enable", "--now", "wdmd", "sanlock")  # this reloads the units too
         status = self._status()
@@ -144,11 +155,11 @@ class Services:
         return bool(status)
 
     def run(self, command: Command) -> None:
-        code, said = self._runner(command)
+        code, output = self._runner(command)
         if code:
-            raise EnforcerError(f"{shlex.join(command)} failed: {said}", hint="fix that, and run this again")
+            raise EnforcerError(f"{shlex.join(command)} failed: {output}", hint="fix that, and run this again")
 
     def _status(self) -> str:
-        """What the running sanlock says of itself; "" if none runs."""
-        code, said = self._runner(("sanlock", "client", "status", "-D"))
-        return "" if code else said
+        """Return the status output of the running sanlock; "" if none runs."""
+        code, output = self._runner(("sanlock", "client", "status", "-D"))
+        return "" if code else output

@@ -31,7 +31,7 @@ Values = Mapping[tuple[str, str], object]  # by section and key
 
 
 @dataclass(frozen=True, slots=True)
-class Edit:
+class FileEdit:
     """A file's new text, and the lines that are new in it, each with its section."""
 
     file: Path
@@ -47,14 +47,16 @@ class Edit:
         atomic_file.write(real, self.text, mode=mode, owner=owner, durable=True)
 
 
-def of_pair(device: str, host_id: int, masks: Sequence[str], io_timeout_s: int = IO_TIMEOUT_S) -> Values:
-    """What a node of a pair needs."""
+def pair_values(device: str, host_id: int, masks: Sequence[str], io_timeout_s: int = IO_TIMEOUT_S) -> Values:
+    """Return the settings that a node of a pair needs."""
     store = {"kind": "sanlock", "device": device, "host_id": host_id, "io_timeout": show_duration(io_timeout_s)}
     return {**{("store", key): value for key, value in store.items()}, ("lost", "reservation"): list(masks)}
 
 
-def edit(file: Path, now: Settings, wanted: Values) -> Edit:
-    """Put the values into the text of ``file``, which says ``now``. Only defaults are replaced.
+def edit(file: Path, now: Settings, wanted: Values) -> FileEdit:
+    """Put the values into the text of ``file``, whose settings are ``now``.
+
+    Only defaults are replaced.
 
     Raises BadConfiguration, PrerequisiteMissing, OSError.
     """
@@ -75,8 +77,10 @@ def edit(file: Path, now: Settings, wanted: Values) -> Edit:
     return made
 
 
-def with_values(file: Path, text: str, new: Values) -> Edit:
-    """Put the values into ``text``, whatever it says of them. A value that is there already keeps its spelling.
+def with_values(file: Path, text: str, new: Values) -> FileEdit:
+    """Put the values into ``text``, replacing any others.
+
+    A value that is there already keeps its spelling.
 
     Raises BadConfiguration, PrerequisiteMissing.
     """
@@ -95,12 +99,12 @@ def with_values(file: Path, text: str, new: Values) -> Edit:
             table[key] = plain
             changes[section, key] = plain
     if not changes:
-        return Edit(file, text, ())
+        return FileEdit(file, text, ())
     lines = tuple(f"[{section}] {_line(key, value)}" for (section, key), value in changes.items())
     edited = _edited(text, changes)
     if edited is None or _read(file, edited).data != expected:
         raise BadConfiguration(f"{file} cannot be edited safely", hint=f"write this yourself: {'; '.join(lines)}")
-    return Edit(file, edited, lines)
+    return FileEdit(file, edited, lines)
 
 
 def _read(file: Path, text: str) -> Document:
@@ -115,7 +119,7 @@ def _edited(text: str, changes: Values) -> str | None:
     except ImportError:
         in_venv = sys.prefix != sys.base_prefix
         by_pip = shlex.join([sys.executable, "-m", "pip", "install", "tomlkit"])
-        hint = by_pip if in_venv else distribution.install("python3-tomlkit")
+        hint = by_pip if in_venv else distribution.install_command("python3-tomlkit")
         raise PrerequisiteMissing("the Python package tomlkit is missing, which edits settings", hint=hint) from None
 
     mark = byte_order_mark(text)

@@ -7,10 +7,10 @@ import contextlib
 import re
 from pathlib import Path
 
-from enforcer.linux.distribution import text_of
+from enforcer.linux.distribution import read_text_or_empty
 from enforcer.util.errors import PrerequisiteMissing
 
-_OF_WDMD = ("watchdog", "watchdog0", "watchdog1")  # it tries each (setup_watchdog in wdmd/main.c)
+_WDMD_DEVICES = ("watchdog", "watchdog0", "watchdog1")  # it tries each (setup_watchdog in wdmd/main.c)
 _SECOND = "give the machine a second watchdog"
 _REMEDIES = {
     "systemd": f"set RuntimeWatchdogSec=0 in /etc/systemd/system.conf and run systemctl daemon-reexec, or {_SECOND}",
@@ -23,18 +23,18 @@ def check(root: Path, *, has_sbd: bool, wdmd_unit: str) -> set[str]:
 
     ``has_sbd``: its unit is enabled. It starts with the cluster, which may be stopped for the set-up.
     """
-    present = {_numbered(name) for name in _OF_WDMD if (root / "dev" / name).exists()}
+    present = {_numbered(name) for name in _WDMD_DEVICES if (root / "dev" / name).exists()}
     if not present:
         hint = "switch it on in the firmware and load its driver, or give the virtual machine one"
         raise PrerequisiteMissing("this machine has no watchdog, which sanlock needs", hint=hint)
-    users = {**_openers(root), **({_of_sbd(root): "sbd"} if has_sbd else {})}
+    users = {**_openers(root), **({_sbd_watchdog(root): "sbd"} if has_sbd else {})}
     if present <= users.keys():
         user = users[min(present)]
         hint = _REMEDIES.get(user, f"stop {user}, or {_SECOND}")
         raise PrerequisiteMissing(f"{user} uses /dev/{min(present)}, so no watchdog is left for sanlock", hint=hint)
     free = sorted(present - users.keys())
     files = re.findall(r"^EnvironmentFile=-?/(\S+)", wdmd_unit, re.MULTILINE)
-    options = "\n".join([*(text_of(root / file) for file in files), wdmd_unit])
+    options = "\n".join([*(read_text_or_empty(root / file) for file in files), wdmd_unit])
     named = re.findall(r"^[^#\n]*(?:-w|--watchdog)[ =]*/dev/(\w+)", options, re.MULTILINE)
     first = _numbered(named[-1]) if named else min(present)
     if users.get(first) == "sbd":  # wdmd starts first, and without its watchdog SBD keeps the cluster from starting
@@ -51,12 +51,12 @@ def _openers(root: Path) -> dict[str, str]:
             for descriptor in (process / "fd").iterdir():
                 with contextlib.suppress(OSError):
                     if re.fullmatch(r"/dev/watchdog\d*", str(device := descriptor.readlink())):
-                        found[_numbered(device.name)] = text_of(process / "comm").strip()
+                        found[_numbered(device.name)] = read_text_or_empty(process / "comm").strip()
     return {device: user for device, user in found.items() if user != "wdmd"}
 
 
-def _of_sbd(root: Path) -> str:
-    text = "\n".join(text_of(root / "etc" / folder / "sbd") for folder in ("default", "sysconfig"))
+def _sbd_watchdog(root: Path) -> str:
+    text = "\n".join(read_text_or_empty(root / "etc" / folder / "sbd") for folder in ("default", "sysconfig"))
     named = re.findall(r"""^\s*(?:export\s+)?SBD_WATCHDOG_DEV\s*=\s*["']?/dev/(\w+)""", text, re.MULTILINE)
     return _numbered(named[-1] if named else "watchdog")
 

@@ -26,16 +26,16 @@ def libc(name: str, *arguments: int | bytes | C.Array[C.c_char] | None) -> int:
     """Call a function of the C library that returns -1 on failure."""
     result = int(getattr(_libc, name)(*(C.c_long(each) if isinstance(each, int) else each for each in arguments)))
     if result < 0:
-        raise _failure(C.get_errno())
+        raise _os_error(C.get_errno())
     return result
 
 
-def _failure(number: int) -> OSError:
+def _os_error(number: int) -> OSError:
     return OSError(number, os.strerror(number))
 
 
 @contextmanager
-def closed(descriptor: int) -> Iterator[int]:
+def closing_fd(descriptor: int) -> Iterator[int]:
     """Close the descriptor at the end."""
     try:
         yield descriptor
@@ -44,9 +44,12 @@ def closed(descriptor: int) -> Iterator[int]:
 
 
 def call_32(number: int, *arguments: int | bytes) -> None:
-    """A system call of i386 with up to five arguments, in a child. ENOSYS if the kernel has no such calls."""
+    """Make an i386 system call with up to five arguments, in a child.
+
+    It raises ENOSYS if the kernel has no such calls.
+    """
     if os.uname().machine != "x86_64":
-        raise _failure(errno.ENOSYS)
+        raise _os_error(errno.ENOSYS)
     child = os.fork()
     if not child:
         code = errno.ENOSYS
@@ -56,11 +59,11 @@ def call_32(number: int, *arguments: int | bytes) -> None:
         finally:
             os._exit(code)
     if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
-        raise _failure(code if code > 0 else errno.ENOSYS)
+        raise _os_error(code if code > 0 else errno.ENOSYS)
 
 
 def _interrupt_0x80(number: int, arguments: tuple[int | bytes, ...]) -> int:
-    """Code and strings lie below 4 GiB, where 32-bit registers reach them."""
+    """Run ``int 0x80``, with code and strings below 4 GiB, where 32-bit registers reach them."""
     page = mmap.mmap(-1, 8192, mmap.MAP_PRIVATE | _MAP_32BIT, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
     base = C.addressof(C.c_char.from_buffer(page))
     page.seek(64)
@@ -76,14 +79,17 @@ def _interrupt_0x80(number: int, arguments: tuple[int | bytes, ...]) -> int:
 
 @contextmanager
 def ring() -> Iterator[tuple[int, bytes]]:
-    """An io_uring with one entry, and its struct io_uring_params."""
+    """Yield an io_uring with one entry, and its struct io_uring_params."""
     params = C.create_string_buffer(120)
-    with closed(libc("syscall", IO_URING_SETUP, 1, params)) as descriptor:
+    with closing_fd(libc("syscall", IO_URING_SETUP, 1, params)) as descriptor:
         yield descriptor, params.raw
 
 
 def open_by_ring(path: bytes, flags: int) -> int:
-    """IORING_OP_OPENAT in a worker of the kernel. Layouts and numbers: include/uapi/linux/io_uring.h."""
+    """Open a path by IORING_OP_OPENAT in a worker of the kernel.
+
+    Layouts and numbers are from include/uapi/linux/io_uring.h.
+    """
     op_openat, in_worker, entries_at, wait = 18, 0x10, 0x10000000, 1
     name = C.create_string_buffer(path)
     with ring() as (descriptor, params):
@@ -94,5 +100,5 @@ def open_by_ring(path: bytes, flags: int) -> int:
             libc("syscall", IO_URING_ENTER, descriptor, 1, 1, wait, None, 0)
             result: int = struct.unpack_from("i", rings, results + 8)[0]
     if result < 0:
-        raise _failure(-result)
+        raise _os_error(-result)
     return result

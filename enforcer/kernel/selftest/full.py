@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The full self-test: every way, on a scratch device in memory, in a mount namespace that ends with the test."""
+"""The full self-test: tries every access method on a scratch device in memory.
+
+It runs in a mount namespace that ends with the test.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from enforcer.kernel.abi import Op
-from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, ways
-from enforcer.kernel.selftest.calls import closed, libc
-from enforcer.kernel.selftest.ways import WAYS, Absent, Subject, Way
+from enforcer.kernel.selftest import DAEMON_ERRNOS, SCRATCH, TABLE_ERRNO, ways
+from enforcer.kernel.selftest.calls import closing_fd, libc
+from enforcer.kernel.selftest.ways import ACCESS_METHODS, AccessMethod, MethodUnavailable, SelfTestTarget
 from enforcer.linux import distribution
 from enforcer.linux.descriptors import memfd_create
 from enforcer.linux.processes import yama
@@ -27,22 +30,22 @@ from enforcer.util.errors import EnforcerError, PrerequisiteMissing
 
 _BYTES = 1 << 20
 _CLONE_NEWNS, _ALL_SLAVE = 0x20000, 0x4000 | 1 << 19  # as a slave it keeps no mount that the host ends meanwhile
-_PROGRAMS = "/usr/sbin:/sbin:/usr/bin:/bin"
+_SEARCH_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"
 
 
-class Daemon(Protocol):
-    """What the test needs of enforcerd."""
+class SelfTestDaemon(Protocol):
+    """The operations of enforcerd that the self-test needs."""
 
-    def treat(self, dev: DevNum, *, refuse: bool) -> None:
+    def set_verdict(self, dev: DevNum, *, refuse: bool) -> None:
         """Refuse or permit every use of the scratch device, whatever the policy says."""
 
-    def recorded(self, dev: DevNum, since_ns: int) -> bool:
-        """True if the audit log gets a record of the device that is not older, by the boot clock."""
+    def has_audit_record(self, dev: DevNum, since_ns: int) -> bool:
+        """Return True if the device gets an audit record from ``since_ns`` on, by the boot clock."""
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """What came of one way."""
+class SelfTestResult:
+    """The result of one access method."""
 
     way: str
     present: bool = True  # this kernel has the way
@@ -53,76 +56,81 @@ class Row:
 
     @property
     def ok(self) -> bool:
-        """False for a hole."""
+        """False if the method shows a gap in the enforcement."""
         return not self.present or (bool(self.judged) and self.refused and self.recorded)
 
 
-def run(daemon: Daemon) -> list[Row]:
-    """Try every way. Raises EnforcerError."""
-    if modprobe := shutil.which("modprobe", path=_PROGRAMS):  # a module that is not there is a way that is not there
+def run(daemon: SelfTestDaemon) -> list[SelfTestResult]:
+    """Try every access method. Raises EnforcerError."""
+    if modprobe := shutil.which("modprobe", path=_SEARCH_PATH):  # a module that is not there is a way that is not there
         subprocess.run([modprobe, "-qab", "loop", "ext4", "dm_mod", "md_mod"], capture_output=True)
     try:
         # Only this one thread leaves the mount namespace. At Ctrl-C it finishes its way, and so leaves nothing behind.
-        with _scratch() as (subject, memory), ThreadPoolExecutor(1) as apart:
-            apart.submit(_own_namespace).result()
-            return [apart.submit(_try, way, subject, memory, daemon).result() for way in WAYS]
+        with _scratch_device() as (subject, memory), ThreadPoolExecutor(1) as executor:
+            executor.submit(_unshare_mounts).result()
+            return [executor.submit(_try_method, way, subject, memory, daemon).result() for way in ACCESS_METHODS]
     except OSError as error:
         hint = "it needs loop devices and ext4; if a rule has refused it: enforcer explain last"
         raise EnforcerError(f"cannot set up the scratch device: {error}", hint=hint) from error
 
 
-def _own_namespace() -> None:
+def _unshare_mounts() -> None:
     libc("unshare", _CLONE_NEWNS)
     libc("mount", None, b"/", None, _ALL_SLAVE, None)
 
 
 def find_mke2fs() -> str:
     """Return the path of the one program that the self-test needs. Raises PrerequisiteMissing."""
-    mke2fs = shutil.which("mke2fs", path=_PROGRAMS)
+    mke2fs = shutil.which("mke2fs", path=_SEARCH_PATH)
     if mke2fs is None:
-        hint = distribution.install("e2fsprogs")
+        hint = distribution.install_command("e2fsprogs")
         raise PrerequisiteMissing("the self-test needs mke2fs for its scratch device", hint=hint)
     return mke2fs
 
 
 @contextmanager
-def _scratch() -> Iterator[tuple[Subject, int]]:
-    """The device, and a descriptor of the memory that it lies on."""
+def _scratch_device() -> Iterator[tuple[SelfTestTarget, int]]:
+    """Yield the scratch device, and a descriptor of the memory that backs it."""
     mke2fs = find_mke2fs()
     with ExitStack() as stack:
-        memory = stack.enter_context(closed(memfd_create(SCRATCH)))
+        memory = stack.enter_context(closing_fd(memfd_create(SCRATCH)))
         os.ftruncate(memory, _BYTES)
         made = subprocess.run(
             [mke2fs, "-qF", f"/proc/{os.getpid()}/fd/{memory}"], capture_output=True, errors="backslashreplace"
         )
         if made.returncode:
             raise OSError(made.stderr.strip())
-        path = ways.free_loop()
-        with closed(os.open(path, os.O_RDWR)) as loop:
+        path = ways.find_free_loop()
+        with closing_fd(os.open(path, os.O_RDWR)) as loop:
             ways.attach(loop, memory)
-            number = os.fstat(stack.enter_context(closed(os.open(path, os.O_RDONLY)))).st_rdev  # keeps it attached
+            number = os.fstat(stack.enter_context(closing_fd(os.open(path, os.O_RDONLY)))).st_rdev  # keeps it attached
         place = stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{SCRATCH}-", dir="/run"))
-        yield Subject(path.encode(), DevNum(os.major(number), os.minor(number)), b"ext4", os.fsencode(place)), memory
+        yield (
+            SelfTestTarget(path.encode(), DevNum(os.major(number), os.minor(number)), b"ext4", os.fsencode(place)),
+            memory,
+        )
 
 
-def _try(way: Way, subject: Subject, memory: int, daemon: Daemon) -> Row:
-    hidden = way.errno == BY_DAEMON[Op.FILE_IOCTL] and yama.hides_memory()
+def _try_method(way: AccessMethod, subject: SelfTestTarget, memory: int, daemon: SelfTestDaemon) -> SelfTestResult:
+    hidden = way.errno == DAEMON_ERRNOS[Op.FILE_IOCTL] and yama.hides_memory()
     if hidden:  # the daemon cannot read a table, and leaves it to the guard
-        way = replace(way, errno=BY_TABLE)
+        way = replace(way, errno=TABLE_ERRNO)
     with ExitStack() as stack:
-        if way.mounted:
-            daemon.treat(subject.dev, refuse=False)
-            libc("mount", subject.path, subject.place, subject.fstype, ways.MS_RDONLY, None)
-            stack.callback(libc, "umount2", subject.place, ways.MNT_DETACH)
-        daemon.treat(subject.dev, refuse=True)
+        if way.needs_mount:
+            daemon.set_verdict(subject.dev, refuse=False)
+            libc("mount", subject.path, subject.mount_point, subject.fstype, ways.MS_RDONLY, None)
+            stack.callback(libc, "umount2", subject.mount_point, ways.MNT_DETACH)
+        daemon.set_verdict(subject.dev, refuse=True)
         since_ns, before = boot_ns(), os.pread(memory, _BYTES, 0)
         try:
-            number = way.tried(subject)
-        except Absent:
-            return Row(way.name, present=False)
+            number = way.attempt(subject)
+        except MethodUnavailable:
+            return SelfTestResult(way.name, present=False)
     if hidden and number == errno.EBUSY:  # no table at all is loaded while a guarded map is in use
-        return Row(way.name, present=False)
-    by = "daemon" if way.errno in BY_DAEMON.values() else "kernel"
-    refused = number in (way.errno, BY_TABLE, *BY_DAEMON.values()) and os.pread(memory, _BYTES, 0) == before
-    recorded = refused and daemon.recorded(subject.dev, since_ns)
-    return Row(way.name, True, by if number == way.errno else "", refused, recorded, errno.errorcode.get(number, ""))
+        return SelfTestResult(way.name, present=False)
+    by = "daemon" if way.errno in DAEMON_ERRNOS.values() else "kernel"
+    refused = number in (way.errno, TABLE_ERRNO, *DAEMON_ERRNOS.values()) and os.pread(memory, _BYTES, 0) == before
+    recorded = refused and daemon.has_audit_record(subject.dev, since_ns)
+    return SelfTestResult(
+        way.name, True, by if number == way.errno else "", refused, recorded, errno.errorcode.get(number, "")
+    )

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Writes a file in one step: a reader finds the old content or the new one, never a part.
+"""Writes a file atomically: a reader finds the old content or the new one, never a part.
 
 The draft is hidden and has a random name, so writers do not disturb each other. Only a kill or a reset leaves it
-behind, for :func:`sweep`. Each write raises OSError, which names the file and not the draft. On a full
-filesystem it draws on the reserve of its directory, if that has one (``reserve.py``).
+behind, for :func:`remove_stale_drafts`. Each write raises OSError, which names the file and not the draft. On a full
+filesystem it uses the reserve of its directory, if that has one (``reserve.py``).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from enforcer.linux.files import reserve
 
-OLD_S = 3600  # a younger draft may belong to a writer that still runs
+STALE_DRAFT_S = 3600  # a younger draft may belong to a writer that still runs
 _DRAFTS = ".*." + "[0-9a-f]" * 16
 
 
@@ -32,10 +32,10 @@ def write(
 
     def replace() -> None:
         with _draft(path) as draft:
-            _fill(draft, content, mode, owner, durable=durable)
+            _write_draft(draft, content, mode, owner, durable=durable)
             draft.replace(path)
 
-    reserve.draw_on(path, replace)
+    reserve.call_with_reserve(path, replace)
     if durable:
         directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -53,7 +53,7 @@ def update(path: Path, content: bytes, *, mode: int) -> None:
 
 
 def write_with_spare(path: Path, text: str) -> OSError | None:
-    """Replace a small file also when the reserve is used up, from a spare file that holds the room for it.
+    """Replace a small file even if the reserve is used up, by means of a spare file.
 
     Only one process may write ``path``. Returns the error that the spare has made up for, if there was one.
     """
@@ -81,7 +81,7 @@ def write_with_spare(path: Path, text: str) -> OSError | None:
 def create(path: Path, content: str | bytes, *, mode: int | None = None) -> None:
     """Write ``path`` unless it exists. Of several writers the first one wins."""
     with _draft(path) as draft, contextlib.suppress(FileExistsError):
-        _fill(draft, content, mode, None, durable=False)
+        _write_draft(draft, content, mode, None, durable=False)
         os.link(draft, path)
 
 
@@ -92,11 +92,11 @@ def symlink(path: Path, to: Path) -> None:
         draft.replace(path)
 
 
-def sweep(directory: Path) -> None:
+def remove_stale_drafts(directory: Path) -> None:
     """Remove the old drafts of a directory. Raises nothing."""
     with contextlib.suppress(OSError):
         for draft in directory.glob(_DRAFTS):
-            if draft.lstat().st_mtime < time.time() - OLD_S:
+            if draft.lstat().st_mtime < time.time() - STALE_DRAFT_S:
                 draft.unlink()
 
 
@@ -112,7 +112,9 @@ def _draft(path: Path) -> Iterator[Path]:
             draft.unlink()
 
 
-def _fill(draft: Path, content: str | bytes, mode: int | None, owner: tuple[int, int] | None, *, durable: bool) -> None:
+def _write_draft(
+    draft: Path, content: str | bytes, mode: int | None, owner: tuple[int, int] | None, *, durable: bool
+) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     with open(os.open(draft, flags, 0o666 if mode is None else 0o600), "wb") as file:
         file.write(content.encode("utf-8", "surrogateescape") if isinstance(content, str) else content)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A lock between processes or threads, for which nobody waits without a limit (flock(2))."""
+"""A lock between processes or threads, with a timeout (flock(2))."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _FLAGS = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 @contextlib.contextmanager
-def held(path: Path, within_s: float) -> Iterator[None]:
+def locked(path: Path, within_s: float) -> Iterator[None]:
     """Hold the lock for a block. Raises TimeoutError if another holder keeps it for ``within_s``; OSError.
 
     Only its owner may open the file, because a reader could take the lock too.
     """
-    descriptor = reserve.draw_on(path, lambda: os.open(path, _FLAGS, 0o600))
+    descriptor = reserve.call_with_reserve(path, lambda: os.open(path, _FLAGS, 0o600))
     try:
         end_s = time.monotonic() + within_s
-        while not _take(descriptor):
+        while not _try_lock(descriptor):
             if time.monotonic() >= end_s:
                 raise TimeoutError(errno.ETIMEDOUT, "another process holds the lock", str(path))
             time.sleep(_POLL_S)
@@ -36,7 +36,7 @@ def held(path: Path, within_s: float) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _take(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the kernel knows of a file without asking anybody.
+"""Get a file's status from the kernel's cache, without asking a file server.
 
 ``stat`` asks the server of a network filesystem, and waits for good if the server is dead. So it is not for files that
 others have chosen.
@@ -20,14 +20,14 @@ _Buffer = ctypes.c_char * _STATX.size
 _libc = ctypes.CDLL(None, use_errno=True)
 
 #: These ask their server all the same, at least at times. The names are those of mountinfo, or begin them.
-ASK_THEIR_SERVER = ("9p", "cifs", "coda", "gfs2", "lustre", "ocfs2", "orangefs", "smb")
+UNCACHED_FSTYPES = ("9p", "cifs", "coda", "gfs2", "lustre", "ocfs2", "orangefs", "smb")
 
 
 def cached_stat(file: Path | str | int) -> os.stat_result:
-    """Type, inode and device numbers of a path or of an open file, as the kernel knows them. Raises OSError.
+    """Return the cached type, inode and device numbers of a path or an open file. Raises OSError.
 
-    No server is asked, but for ``ASK_THEIR_SERVER``. A path that leads *through* the filesystem of a dead server is a
-    different matter: it waits.
+    No server is asked, except for ``UNCACHED_FSTYPES``. But a path that leads *through* the filesystem of a dead server
+    still waits.
     """
     found = _Buffer()
     flags = _AT_STATX_DONT_SYNC | _AT_NO_AUTOMOUNT

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Shutting filesystems down, so that what runs on them is told at once and nothing new is begun.
+"""Shut filesystems down, so that their users get errors at once and no new I/O starts.
 
 That alone silences nothing: committed blocks are written back by the flusher, and umount(2) writes a superblock
 (fs/ext4/super.c). It is the orderly half of the cut, in whatever mount namespace the filesystem can be reached, and it
@@ -23,8 +23,10 @@ SHUTDOWN = 0x8004587D
 NOLOGFLUSH = 2
 
 
-def reachable(devs: Iterable[str], root: Path = Path("/")) -> Iterator[tuple[str, str]]:
-    """Device number ("8:1") and a path to each mount of it in any mount namespace, as /proc/PID/root sees it.
+def reachable_mounts(devs: Iterable[str], root: Path = Path("/")) -> Iterator[tuple[str, str]]:
+    """Yield the device number ("8:1") and a path for each mount of these devices.
+
+    All mount namespaces are searched, and paths lead through /proc/PID/root.
 
     One process per namespace and root directory. Never raises; /proc changes under our hands.
     """
@@ -41,11 +43,11 @@ def reachable(devs: Iterable[str], root: Path = Path("/")) -> Iterator[tuple[str
 
 
 def shut_down(dev: str, path: str) -> bool:
-    """Shut the filesystem at ``path`` down if it is the one on ``dev``; False if it is not, or has no such call.
+    """Shut down the filesystem at ``path`` if it is the one on ``dev``.
 
-    May hang with the disk. Raises OSError for what the filesystem says.
+    Return False if it is not, or has no such call. May hang with the disk. Raises OSError for the filesystem's errors.
     """
-    with _opened(dev, path) as descriptor:
+    with _open_on_device(dev, path) as descriptor:
         if descriptor is not None:
             fcntl.ioctl(descriptor, SHUTDOWN, struct.pack("I", NOLOGFLUSH))
     return descriptor is not None
@@ -56,14 +58,14 @@ def sync(dev: str, path: str, syncfs: Callable[[int, str], None]) -> bool:
 
     The caller brings ``syncfs``, because it needs ctypes, which the revoker must not load.
     """
-    with _opened(dev, path) as descriptor:
+    with _open_on_device(dev, path) as descriptor:
         if descriptor is not None:
             syncfs(descriptor, path)
     return descriptor is not None
 
 
 @contextlib.contextmanager
-def _opened(dev: str, path: str) -> Iterator[int | None]:
+def _open_on_device(dev: str, path: str) -> Iterator[int | None]:
     """Open a directory. None if another filesystem is mounted over that of ``dev``."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:

@@ -16,60 +16,66 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.linux.files.room import AGAIN_S
+from enforcer.linux.files.room import RETRY_S
 
 log = logging.getLogger(__name__)
 
 
-class _Waiting(NamedTuple):
+class _PendingWrite(NamedTuple):
     write: Callable[[], object]
     version: tuple[int, int] | None  # of the file after the failure
 
 
 class LateWrites:
-    """The writes of one owner, one at a time. Those that wait end with this object."""
+    """Runs the writes of one owner, one at a time, and retries those that fail.
+
+    Pending writes end with this object.
+    """
 
     def __init__(self) -> None:
-        self._turn = threading.Lock()
-        self._waiting: dict[Path, _Waiting] = {}
-        self._is_repeating = False
+        self._lock = threading.Lock()
+        self._pending: dict[Path, _PendingWrite] = {}
+        self._is_retrying = False
 
     def attempt(self, file: Path, write: Callable[[], object]) -> None:
-        """Call ``write``, which replaces or removes ``file``. Raises its OSError, and calls it again later."""
-        with self._turn:
-            self._waiting.pop(file, None)
+        """Call ``write``, which replaces or removes ``file``.
+
+        If it fails, raise its OSError and call it again later.
+        """
+        with self._lock:
+            self._pending.pop(file, None)
             try:
                 write()
             except OSError:
-                self._waiting[file] = _Waiting(write, _version(file))
+                self._pending[file] = _PendingWrite(write, _version(file))
                 self._start()
                 raise
 
     def _start(self) -> None:
-        if not self._is_repeating:
+        if not self._is_retrying:
             with contextlib.suppress(RuntimeError):  # no thread is to be had; the next failure tries again
-                threading.Thread(target=_repeat, args=(weakref.ref(self),), name="late-writes", daemon=True).start()
-                self._is_repeating = True
+                threading.Thread(target=_retry_loop, args=(weakref.ref(self),), name="late-writes", daemon=True).start()
+                self._is_retrying = True
 
-    def catch_up(self) -> bool:
-        """Try each write that waits. Returns whether any is left."""
-        with self._turn:
-            for file, waiting in list(self._waiting.items()):
+    def retry_pending(self) -> bool:
+        """Retry each pending write. Returns True if any is left."""
+        with self._lock:
+            for file, pending in list(self._pending.items()):
                 try:
-                    if _version(file) == waiting.version:
-                        waiting.write()
+                    if _version(file) == pending.version:
+                        pending.write()
                         log.info("%s is up to date again", file)
-                    del self._waiting[file]
+                    del self._pending[file]
                 except OSError:
-                    self._waiting[file] = waiting._replace(version=_version(file))
-            self._is_repeating = bool(self._waiting)
-            return self._is_repeating
+                    self._pending[file] = pending._replace(version=_version(file))
+            self._is_retrying = bool(self._pending)
+            return self._is_retrying
 
 
-def _repeat(owner: weakref.ref[LateWrites]) -> None:
+def _retry_loop(owner: weakref.ref[LateWrites]) -> None:
     while True:
-        time.sleep(AGAIN_S)
-        if (writes := owner()) is None or not writes.catch_up():
+        time.sleep(RETRY_S)
+        if (writes := owner()) is None or not writes.retry_pending():
             return
         del writes
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Room that is set aside in a directory, so that its small files can be written on a full filesystem too.
+"""Space set aside in a directory, so that its small files can be written on a full filesystem.
 
-The reserve is a hidden folder of spare files, each of which holds an inode and a page. A write that finds no room
-removes spares until it succeeds, and then puts back as many as fit. Replacing a file frees the room of the old one, so
+The reserve is a hidden folder of spare files, each of which holds an inode and a page. A write that finds no space
+removes spares until it succeeds, and then puts back as many as fit. Replacing a file frees the space of the old one, so
 only new or larger files use the reserve up. It serves the directory and its folders, and all processes share it.
 """
 
@@ -27,37 +27,40 @@ def fill(directory: Path) -> None:
     folder = directory / FOLDER
     folder.mkdir(mode=0o700, exist_ok=True)
     for spare in {folder / str(number) for number in range(SPARES)}.difference(folder.iterdir()):
-        _put_back(spare)
+        _create_spare(spare)
 
 
-def draw_on(path: Path, create: Callable[[], _T]) -> _T:
-    """Call ``create``, which writes ``path``, again and again with more of the reserve. Raises OSError."""
-    spent: list[Path] = []
+def call_with_reserve(path: Path, create: Callable[[], _T]) -> _T:
+    """Call ``create``, which writes ``path``, and free spares until it has enough space.
+
+    Raises OSError.
+    """
+    removed: list[Path] = []
     try:
         while True:
             try:
                 return create()
             except OSError as error:
-                if error.errno not in FULL or (spare := _spend(path)) is None:
+                if error.errno not in FULL or (spare := _remove_spare(path)) is None:
                     raise
-                spent.append(spare)
+                removed.append(spare)
     finally:
         with contextlib.suppress(OSError):  # at once, before the program that fills the filesystem gets the room
-            for spare in spent:
-                _put_back(spare)
+            for spare in removed:
+                _create_spare(spare)
 
 
 def make_folder(path: Path) -> None:
     """Create a folder unless it exists. Raises OSError."""
-    draw_on(path, lambda: path.mkdir(exist_ok=True))
+    call_with_reserve(path, lambda: path.mkdir(exist_ok=True))
 
 
 def touch(path: Path) -> None:
     """Create an empty file that everybody may read, unless it exists. Raises OSError."""
-    draw_on(path, lambda: path.touch(0o644))
+    call_with_reserve(path, lambda: path.touch(0o644))
 
 
-def _spend(path: Path) -> Path | None:
+def _remove_spare(path: Path) -> Path | None:
     """Remove a spare of the reserve that serves this path. Returns None if none is left."""
     for folder in (path.parent / FOLDER, path.parent.parent / FOLDER):
         with contextlib.suppress(OSError):
@@ -70,7 +73,7 @@ def _spend(path: Path) -> Path | None:
     return None
 
 
-def _put_back(spare: Path) -> None:
+def _create_spare(spare: Path) -> None:
     try:
         with spare.open("xb") as file:
             file.write(bytes(SPARE_BYTES))

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads small files while a caller waits. ``open`` and ``pathlib`` would make twice the system calls."""
+"""Reads small files fast, while a caller waits.
+
+``open`` and ``pathlib`` would make twice the system calls.
+"""
 
 from __future__ import annotations
 

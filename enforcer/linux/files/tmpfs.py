@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Raises the limits of a tmpfs. They are only limits: it takes no more memory until something is written."""
+"""Raises the limits of a tmpfs, which takes no more memory until something is written."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ _FSCONFIG, _FSPICK = 431, 433  # the same on all architectures
 _SET_STRING, _RECONFIGURE, _PICK_CLOEXEC, _AT_FDCWD = 1, 7, 1, -100
 
 
-def make_room(top: Path, free_bytes: int, free_inodes: int) -> str:
-    """Leave so much free in the tmpfs that is mounted at ``top``. Returns the options that this has changed, or "".
+def ensure_free_space(top: Path, free_bytes: int, free_inodes: int) -> str:
+    """Raise the limits of the tmpfs at ``top`` until so many bytes and inodes are free.
+
+    Returns the options that this has changed, or "".
 
     Any other directory is left alone. Raises OSError.
     """
@@ -32,7 +34,7 @@ def make_room(top: Path, free_bytes: int, free_inodes: int) -> str:
 
 
 def _reconfigure(top: Path, options: dict[str, str]) -> None:
-    """Unlike a remount by mount(2), this keeps flags such as nosuid."""
+    """Set options by fsconfig(2), which keeps flags such as nosuid, unlike a remount."""
     syscall = ctypes.CDLL(None, use_errno=True).syscall
 
     def call(*arguments: int | bytes | None) -> int:

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the person behind a process. Only the kernel is asked, because a process chooses its own environment."""
+"""Finds the login user of a process.
+
+Only the kernel is asked, because a process chooses its own environment.
+"""
 
 from __future__ import annotations
 
@@ -12,25 +15,28 @@ from enforcer.linux.files.small_file import content
 from enforcer.linux.processes.process import PROC, status_field
 
 _UNSET = 0xFFFFFFFF
-_MOST_PARENTS = 64
-_NAME_S = 1.0  # the directory service may be part of the outage
+_MAX_PARENTS = 64
+_NAME_TIMEOUT_S = 1.0  # the directory service may be part of the outage
 
 
-def facts(pid: int, proc: Path | str = PROC) -> dict[str, object]:
+def audit_fields(pid: int, proc: Path | str = PROC) -> dict[str, object]:
     """Return the keys of an audit record that name the login user; none if the process is gone."""
     try:
         uid = _login_uid(pid, proc)
     except (OSError, ValueError, IndexError):
         return {}
-    return {"user": _name(uid), "login_uid": uid}
+    return {"user": _user_name(uid), "login_uid": uid}
 
 
 def _login_uid(pid: int, proc: Path | str) -> int:
-    """Read the uid that sudo and su leave alone. Without pam_loginuid, take the nearest ancestor that is not root's."""
+    """Read the login uid, which sudo and su do not change.
+
+    Without pam_loginuid, take the uid of the nearest ancestor that is not root's.
+    """
     with contextlib.suppress(FileNotFoundError):
         if (uid := int(content(f"{proc}/{pid}/loginuid"))) != _UNSET:
             return uid
-    for _ in range(_MOST_PARENTS):
+    for _ in range(_MAX_PARENTS):
         status = content(f"{proc}/{pid}/status")
         uid, pid = int(status_field(status, b"Uid").split()[0]), int(status_field(status, b"PPid"))
         if uid or not pid:
@@ -38,7 +44,7 @@ def _login_uid(pid: int, proc: Path | str) -> int:
     return 0
 
 
-def _name(uid: int) -> str:
+def _user_name(uid: int) -> str:
     if not uid:
         return "root"
     names = [f"uid {uid}"]
@@ -49,5 +55,5 @@ def _name(uid: int) -> str:
 
     thread = threading.Thread(target=look_up, name="user-name", daemon=True)
     thread.start()
-    thread.join(_NAME_S)
+    thread.join(_NAME_TIMEOUT_S)
     return names[-1]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A process that must act while disks hang keeps itself in memory (mlockall(2))."""
+"""Lock a process in memory (mlockall(2)), so that it can act while disks hang."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ STACK_BYTES = 256 << 10  # of a thread; glibc's 8 MiB would be locked, and so ta
 
 
 def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
-    """Lock what is there and what will be. Says so if it cannot.
+    """Lock all current and future pages. Log a warning if that fails.
 
     ``as_used``: lock the code whole, and any other page from its first use on. A thread then costs only as much stack
-    as it has needed, so a process with many threads can leave them their usual room.
+    as it has needed, so a process with many threads can leave them their usual stack size.
     """
     libc = ctypes.CDLL(None, use_errno=True)
-    if not _unlimited(libc):
+    if not _can_lock_unlimited(libc):
         log.warning("cannot lock memory: that needs CAP_IPC_LOCK, or LimitMEMLOCK=infinity")
         return
     if as_used:
@@ -33,12 +33,15 @@ def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
     if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if as_used else 0)):
         log.warning("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
     elif as_used:
-        for start, end in _code():
+        for start, end in _code_ranges():
             libc.mlock(ctypes.c_void_p(start), ctypes.c_size_t(end - start))  # if it fails, the first use locks it
 
 
-def _unlimited(libc: ctypes.CDLL) -> bool:
-    """Say whether any amount may be locked. Under a limit, a locked process would fail to allocate once it grows."""
+def _can_lock_unlimited(libc: ctypes.CDLL) -> bool:
+    """Return True if any amount of memory may be locked.
+
+    Under a limit, a locked process would fail to allocate once it grows.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_MEMLOCK)
     if hard == resource.RLIM_INFINITY:
         resource.setrlimit(resource.RLIMIT_MEMLOCK, (hard, hard))
@@ -72,7 +75,7 @@ def _range(row: list[bytes]) -> tuple[int, int]:
     return int(start, 16), int(end, 16)
 
 
-def _code() -> list[tuple[int, int]]:
+def _code_ranges() -> list[tuple[int, int]]:
     """List the addresses of the program and its libraries, with their constants (proc_pid_maps(5))."""
     rows = _mappings()
     programs = {row[5] for row in rows if b"x" in row[1] and row[4] != b"0"}

@@ -28,8 +28,11 @@ _DEFAULT_WEIGHT = "100"  # Documentation/admin-guide/cgroup-v2.rst
 _raised_to = 0  # the nice value of this process, if go_first() has found or made it negative
 
 
-def go_first(program: str) -> None:
-    """Raise the priority of this process. A nice value that it was started with stays. A failure is only logged."""
+def raise_priority(program: str) -> None:
+    """Raise the priority of this process.
+
+    A nice value that it was started with stays. A failure is only logged.
+    """
     global _raised_to
     nice = os.getpriority(os.PRIO_PROCESS, 0) or NICE[program]
     try:
@@ -42,10 +45,10 @@ def go_first(program: str) -> None:
                 group.write(str(nice))
     except OSError as error:
         log.warning("cannot raise the priority: %s; it needs CAP_SYS_NICE", error.strerror)
-    weigh_units()
+    set_unit_weights()
 
 
-def weigh_units(root: Path = Path("/")) -> None:
+def set_unit_weights(root: Path = Path("/")) -> None:
     """Give our units their weight, if something else has switched the cpu controller on for them.
 
     systemd writes the default whenever it sets a control group up, so the keeper repeats this. Any other weight is an
@@ -61,21 +64,24 @@ def weigh_units(root: Path = Path("/")) -> None:
 
 
 @contextlib.contextmanager
-def ordinary() -> Iterator[bool]:
-    """Let this thread start children with the ordinary priority. Yields whether they need a session of their own."""
-    _set(0)
+def normal_priority() -> Iterator[bool]:
+    """Let this thread start children with normal priority.
+
+    Yields whether they need a session of their own.
+    """
+    _set_thread_nice(0)
     try:
         yield bool(_raised_to)
     finally:
-        resume()
+        restore_priority()
 
 
-def resume() -> None:
+def restore_priority() -> None:
     """Give this thread the priority of its process again."""
-    _set(_raised_to)
+    _set_thread_nice(_raised_to)
 
 
-def _set(nice: int) -> None:
+def _set_thread_nice(nice: int) -> None:
     if _raised_to:
         with contextlib.suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, 0, nice)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads what /proc tells of one process or thread. A process chooses its own name, and may choose its cgroup's."""
+"""Reads the facts of one process or thread from /proc.
+
+A process chooses its own name, and may choose its cgroup's.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,7 @@ def cgroup(pid: int, proc: Path | str = PROC) -> bytes:
 
     A cgroup's name holds no newline (cgroup_mkdir in kernel/cgroup/cgroup.c).
     """
-    return _after(b"0::", _read(pid, "cgroup", proc))
+    return _value_after(b"0::", _read(pid, "cgroup", proc))
 
 
 def status_field(status: bytes, name: bytes) -> bytes:
@@ -53,10 +56,10 @@ def status_field(status: bytes, name: bytes) -> bytes:
 
     The kernel escapes a newline in the task's name, but no carriage return (proc_task_name in fs/proc/array.c).
     """
-    return _after(name + b":", status).strip()
+    return _value_after(name + b":", status).strip()
 
 
-def _after(start: bytes, data: bytes) -> bytes:
+def _value_after(start: bytes, data: bytes) -> bytes:
     return next((line[len(start) :] for line in data.split(b"\n") if line.startswith(start)), b"")
 
 

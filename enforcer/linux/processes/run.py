@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Runs a command with a time limit, without a shell or input. ``run_async.py`` does that on an event loop."""
+"""Runs a command with a time limit, without a shell or input.
+
+``run_async.py`` does that on an event loop.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,11 @@ from enforcer.linux.processes import priority
 def run(
     command: Sequence[str], within_s: float, *, env: Mapping[str, str] | None = None, pass_fds: Sequence[int] = ()
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run a command in ``/`` and collect its output. Raises OSError, or TimeoutExpired once it is killed and gone."""
-    with priority.ordinary() as own_session:
+    """Run a command in ``/`` and collect its output.
+
+    Raises OSError, or TimeoutExpired once it is killed and gone.
+    """
+    with priority.normal_priority() as own_session:
         return subprocess.run(
             command,
             stdin=DEVNULL,
@@ -30,21 +36,25 @@ def run(
         )
 
 
-def run_unkilled(command: Sequence[str], within_s: float, *, env: Mapping[str, str], keep: int) -> tuple[int, bytes]:
-    """Run a command that must not be interrupted. Returns its exit code and the first ``keep`` bytes of both streams.
+def run_without_kill(
+    command: Sequence[str], within_s: float, *, env: Mapping[str, str], keep: int
+) -> tuple[int, bytes]:
+    """Run a command that must not be interrupted.
+
+    Returns its exit code and the first ``keep`` bytes of both streams.
 
     Raises OSError, or TimeoutExpired while the command goes on. It writes to a file, so it gets no SIGPIPE then.
     """
-    with open(memfd_create("said"), "w+b") as said, priority.ordinary():
+    with open(memfd_create("said"), "w+b") as output, priority.normal_priority():
         child = subprocess.Popen(
-            command, stdin=DEVNULL, stdout=said, stderr=said, env=env, cwd="/", start_new_session=True
+            command, stdin=DEVNULL, stdout=output, stderr=output, env=env, cwd="/", start_new_session=True
         )
         try:
             code = child.wait(within_s)
         except TimeoutExpired:
             child.returncode = 0  # Python would warn of a child that is left alone
             raise
-        return code, os.pread(said.fileno(), keep, 0)
+        return code, os.pread(output.fileno(), keep, 0)
 
 
 def systemctl(*arguments: str) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Programs of a site that the daemon runs as root: whether it may, and what their environment tells them."""
+"""The site's programs that the daemon runs as root: the trust check, and their environment."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ PREPARING = "ENFORCER_PREPARING"  # in the environment of a step, and of all tha
 PREPARED_FOR = "ENFORCER_PREPARED_FOR"  # in the environment of mount(8): the ``enforcer mount`` that has it prepared
 
 
-def untrusted(program: str) -> str:
-    """Why root must not run this file, as a clause about it; empty if it may."""
+def untrusted_reason(program: str) -> str:
+    """Return why root must not run this file, as a clause about it; "" if it may."""
     try:
         found = Path(program).stat()
     except OSError as error:

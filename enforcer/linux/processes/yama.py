@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells whether Yama keeps even root from the memory of other processes (security/yama/yama_lsm.c).
+"""Checks if Yama keeps even root from the memory of other processes.
+
+See security/yama/yama_lsm.c.
 
 That closes ``mem`` and ``syscall`` in /proc/PID. The other files there need only the right to read, which Yama leaves.
 """
@@ -13,7 +15,7 @@ REMEDY = "set kernel.yama.ptrace_scope to 2 in /etc/sysctl.d and reboot, because
 
 
 def hides_memory(root: Path = Path("/")) -> bool:
-    """True at the scope 3. At 1 and 2, CAP_SYS_PTRACE is enough."""
+    """Return True at the scope 3. At 1 and 2, CAP_SYS_PTRACE is enough."""
     try:
         return (root / "proc/sys/kernel/yama/ptrace_scope").read_bytes().strip() == b"3"
     except OSError:

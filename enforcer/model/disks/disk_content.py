@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a node tells of the content of a disk, so that another node can find out whether it has the same disk.
+"""What a node publishes of a disk's content, so that another can find out if it has the same disk.
 
-Each disk is one entry (``disk_facts.py``), with the fields of :class:`Content` between colons. A later version may add
-fields. Nodes that find that they share a disk give it a *content name*, such as ``content-5e0c41d2a9b37f60``.
+Each disk is one entry (``disk_facts.py``), with the fields of :class:`DiskContent` between colons. A later version may
+add fields. Nodes that find that they share a disk give it a *content name*, such as ``content-5e0c41d2a9b37f60``.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ def short_hash(*parts: str) -> str:
     return hashlib.sha256("\n".join(parts).encode(errors="surrogateescape")).hexdigest()[:16]
 
 
-class Content(NamedTuple):
-    """One disk of one node."""
+class DiskContent(NamedTuple):
+    """The published content of one disk of one node."""
 
     uuids: str  # a hash of all that it has
     disk: str  # stands for this disk on this node, also over a boot
@@ -46,15 +46,15 @@ class Content(NamedTuple):
 
     @property
     def state(self) -> str:
-        """Stands for this disk as long as its digest does not change."""
+        """An identifier of this disk, which lasts as long as its digest does not change."""
         return self.run + self.digest[:6]
 
     def entry(self) -> str:
         flags = "w" * self.world_wide + "c" * self.claimed + "u" * self.used + "f" * self.followed + "b" * self.of_boot
         return ENTRY + ":".join((*self[:7], ",".join(self.answers), ",".join(self.same), flags, ",".join(self.copies)))
 
-    def may_be(self, other: Content) -> bool:
-        """Tell whether the two may be one disk, and no name of their hardware settles that."""
+    def may_be_same(self, other: DiskContent) -> bool:
+        """Return True if the two may be one disk, and no hardware name settles that."""
         if self.name and self.name == other.name:
             return True
         if (self.world_wide and other.world_wide) or (self.hardware and self.hardware == other.hardware):
@@ -63,12 +63,15 @@ class Content(NamedTuple):
 
     @property
     def uuid_name(self) -> str:
-        """A name that it has in common with each disk that it may be. Kubernetes finds other nodes only by names."""
+        """A name that it shares with each disk that may be the same.
+
+        Kubernetes finds other nodes only by names.
+        """
         return _UUID_NAME + self.uuids
 
 
-def contents_in(entries: Iterable[str]) -> list[Content]:
-    """Read the entries of this kind. One that cannot be read says nothing."""
+def contents_in(entries: Iterable[str]) -> list[DiskContent]:
+    """Parse the content entries. One that cannot be read is ignored."""
     found = []
     for fields in (entry.removeprefix(ENTRY).split(":") for entry in entries if entry.startswith(ENTRY)):
         if len(fields) >= 10 and (not fields[4] or (is_content_name(fields[4]) and fields[4][len(NAME) :].isalnum())):
@@ -77,15 +80,15 @@ def contents_in(entries: Iterable[str]) -> list[Content]:
             answers, same, copies = (tuple(filter(None, each.split(","))) for each in lists)
             wide, claimed, used, followed, of_boot = (flag in fields[9] for flag in "wcufb")
             words = uuids, disk, run, hardware, name, digest, question
-            found.append(Content(*words, answers, same, wide, claimed, used, followed, of_boot, copies))
+            found.append(DiskContent(*words, answers, same, wide, claimed, used, followed, of_boot, copies))
     return found
 
 
 def has_claim_of_boot(entries: Iterable[str]) -> bool:
-    """Tell whether a fencing of the node with these entries would free a disk without an identity."""
+    """Return True if fencing the node with these entries would free a disk without an identity."""
     return any(each.claimed and each.of_boot for each in contents_in(entries))
 
 
-def have_to_compare(mine: Iterable[Content], entries: Iterable[str]) -> bool:
-    """Tell whether the node with these entries may have one of these disks."""
-    return any(each.may_be(other) for other in contents_in(entries) for each in mine)
+def needs_comparison(mine: Iterable[DiskContent], entries: Iterable[str]) -> bool:
+    """Return True if the node with these entries may have one of these disks."""
+    return any(each.may_be_same(other) for other in contents_in(entries) for each in mine)

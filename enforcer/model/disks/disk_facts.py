@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What nodes tell each other of their disks, beside the names of the LUNs.
+"""The facts that nodes publish about their disks, beside the names of the LUNs.
 
 A node publishes a list of LUN names. Nodes of the first version take every entry for a name, and look up their own
 disks in the list. A lease store keeps the list as it is, and so does an external program that is one. So everything
@@ -43,21 +43,21 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from enforcer.model.disks import disk_claims
-from enforcer.model.disks.disk_claims import Claim
+from enforcer.model.disks.disk_claims import ClaimKind
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder
 from enforcer.model.versions import is_too_old
 
 NAMING = 2  # goes up whenever a disk may get another name than before
-MOST_BYTES = 8192  # of descriptions, from one node
-FEW_USES_BYTES = 4096  # so much of that room goes to uses without a lease first
-MOST_MODEL = 40  # characters; NVMe has the longest
+MAX_BYTES = 8192  # of descriptions, from one node
+RESERVED_USES_BYTES = 4096  # so much of that room goes to uses without a lease first
+MAX_MODEL_CHARS = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
-_OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
+_OLD_MAP, MAX_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
 _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
 _HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}unleased:"
-ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
+ANY_LUN, _NO_LUN, _MAX_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
 HOME = f"{_DISK}home:"
@@ -65,14 +65,14 @@ MANAGER_NAME = f"{_DISK}manager:"
 CLAIMS = f"{_DISK}claims:"
 MOVED = f"{_DISK}moved"
 JOINED = f"{_DISK}joined:"
-MOST_KEPT, MOST_WHY = 20, 200
+MAX_KEPT, MAX_REASON_CHARS = 20, 200
 FIRST_VERSION = "0.1.0"
-_MOST_DIGITS, _MOST_VERSION = 20, 64
+_MAX_DIGITS, _MAX_VERSION_CHARS = 20, 64
 
 
 @dataclass(frozen=True, slots=True)
 class DiskFacts:
-    """By what people tell one disk from another."""
+    """Size and model, by which people distinguish disks."""
 
     size_bytes: int
     model: str = ""  # in the alphabet of LUN names, without a colon; "" if it is not known
@@ -90,8 +90,8 @@ class UnleasedUse(NamedTuple):
 
 def uses_in(entries: Iterable[str]) -> frozenset[UnleasedUse]:
     """Read only the uses without a lease."""
-    told = [entry.removeprefix(USE).partition(":") for entry in entries if entry.startswith(USE)]
-    return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in told if name])
+    parts = [entry.removeprefix(USE).partition(":") for entry in entries if entry.startswith(USE)]
+    return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in parts if name])
 
 
 def too_old_version(entries: Collection[str]) -> str:
@@ -99,23 +99,23 @@ def too_old_version(entries: Collection[str]) -> str:
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     if entries and not any(entry.startswith((_NAMES, _VERSION, _DISK)) for entry in entries):
         version = FIRST_VERSION  # it lists only names
-    return version[:_MOST_VERSION] if is_too_old(version) else ""
+    return version[:_MAX_VERSION_CHARS] if is_too_old(version) else ""
 
 
-def claims_for_the_boot(entries: Iterable[str]) -> bool:
-    """Tell whether a fencing would end one of the claims on LUNs."""
-    return any(Claim.OF_BOOT in entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS))
+def has_boot_claims(entries: Iterable[str]) -> bool:
+    """Return True if a fencing would end one of the claims on LUNs."""
+    return any(ClaimKind.OF_BOOT in entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS))
 
 
 def claims_in(entries: Collection[str]) -> frozenset[str]:
     """Read only the claimed LUNs. Most records have none, and are not parsed."""
     runs = next((entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS)), "")
-    return frozenset(read(entries).claims or () if any(kind in runs for kind in Claim) else ())
+    return frozenset(read(entries).claims or () if any(kind in runs for kind in ClaimKind) else ())
 
 
 @dataclass(frozen=True, slots=True)
-class Published:
-    """What one node has published."""
+class PublishedFacts:
+    """The facts that one node has published."""
 
     luns: frozenset[str]  # for an older node: all names that it may use
     former: frozenset[str] = frozenset()  # by which other nodes may know disks of this one
@@ -132,33 +132,33 @@ class Published:
     unleased: frozenset[str] | None = None  # None: it does not say, as before 0.5.0
     uses: frozenset[UnleasedUse] = frozenset()
     homes: frozenset[str] = frozenset()  # whole entries, which ``read`` leaves out
-    claims: Mapping[str, Claim] | None = None  # None: it does not say
+    claims: Mapping[str, ClaimKind] | None = None  # None: it does not say
     contents: frozenset[str] = frozenset()  # whole entries too
     manager_name: str = ""  # a whole entry too
 
     @property
-    def older(self) -> bool:
+    def has_older_naming(self) -> bool:
         """True if the node may know a disk of ours by another name than we do."""
         return self.naming < NAMING
 
     def entries(self) -> frozenset[str]:
-        """The list to publish."""
+        """Return the list to publish."""
         former = self.former - self.luns
-        said = [f"{_NAMES}{self.naming}", *(f"{_FORMER}{name}" for name in former)]
-        said += [f"{_VERSION}{self.version}"] if self.version else []
-        said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
-        said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
-        said += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
-        said += [prefix + name for prefix, name in ((_HOST, self.host), (_SYSTEM_ID, self.system_id)) if name]
+        extra = [f"{_NAMES}{self.naming}", *(f"{_FORMER}{name}" for name in former)]
+        extra += [f"{_VERSION}{self.version}"] if self.version else []
+        extra += [_OLD_MAP + name for name in sorted(self.old_maps)[:MAX_OLD_MAPS]]
+        extra += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MAX_KEPT]]
+        extra += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
+        extra += [prefix + name for prefix, name in ((_HOST, self.host), (_SYSTEM_ID, self.system_id)) if name]
         if self.unleased is not None:
-            unleased = self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN]
-            said += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
-        said += [] if self.claims is None else [CLAIMS + disk_claims.write(self.claims, self.luns)]
-        said += [self.manager_name] if self.manager_name else []
-        said += [STATE + self.state] if self.state else []
+            unleased = self.unleased if len(self.unleased) <= _MAX_UNLEASED else [ANY_LUN]
+            extra += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
+        extra += [] if self.claims is None else [CLAIMS + disk_claims.write(self.claims, self.luns)]
+        extra += [self.manager_name] if self.manager_name else []
+        extra += [STATE + self.state] if self.state else []
         uses = [use.entry() for use in self.uses]
-        room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES) - sum(map(len, self.contents))
-        return frozenset((*self.luns, *former, *said, *uses, *self.homes, *self.contents, *self._descriptions(room)))
+        space = MAX_BYTES - min(sum(map(len, uses)), RESERVED_USES_BYTES) - sum(map(len, self.contents))
+        return frozenset((*self.luns, *former, *extra, *uses, *self.homes, *self.contents, *self._descriptions(space)))
 
     def _descriptions(self, left: int) -> Iterable[str]:
         for lun, disk in sorted(self.disks.items()):
@@ -172,16 +172,16 @@ class Published:
 
 
 def retired_entry(holder: Holder) -> str:
-    """The entry that calls a node retired."""
+    """Return the entry that marks a node as retired."""
     return f"{_DISK}retired:{holder.session}:{holder.boot_id}:{holder.node}"
 
 
 def _one_line(why: str) -> str:
-    return "".join(char if char.isprintable() else " " for char in why[:MOST_WHY])
+    return "".join(char if char.isprintable() else " " for char in why[:MAX_REASON_CHARS])
 
 
-def read(entries: Collection[str]) -> Published:
-    """What a node of any version has published. An entry that cannot be read says nothing."""
+def read(entries: Collection[str]) -> PublishedFacts:
+    """Parse what a node of any version has published. An entry that cannot be read is ignored."""
     naming, former, disks = 1, set[str](), dict[str, DiskFacts]()
     names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP))}
     kept = dict(entry.removeprefix(_KEPT).partition(" ")[::2] for entry in entries if entry.startswith(_KEPT))
@@ -189,14 +189,14 @@ def read(entries: Collection[str]) -> Published:
     initiators = frozenset(entry.removeprefix(_INITIATOR) for entry in entries if entry.startswith(_INITIATOR))
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     for entry in entries:
-        said = entry.partition(":")[2]
-        if entry.startswith(_NAMES) and said.isdecimal() and len(said) <= _MOST_DIGITS:
-            naming = int(said)
+        value = entry.partition(":")[2]
+        if entry.startswith(_NAMES) and value.isdecimal() and len(value) <= _MAX_DIGITS:
+            naming = int(value)
         elif entry.startswith(_FORMER):
-            former.add(said)
+            former.add(value)
         elif entry.startswith(_DISK) and entry.count(":") >= 3:
-            size, model, lun = said.split(":", 2)
-            if size.isdecimal() and len(size) <= _MOST_DIGITS:
+            size, model, lun = value.split(":", 2)
+            if size.isdecimal() and len(size) <= _MAX_DIGITS:
                 disks[lun] = DiskFacts(int(size), model)
     luns, reserves = frozenset(names - former), _RESERVES in entries
     state = next((entry.removeprefix(STATE) for entry in entries if entry.startswith(STATE)), "")
@@ -204,12 +204,12 @@ def read(entries: Collection[str]) -> Published:
     system_id = next((entry.removeprefix(_SYSTEM_ID) for entry in entries if entry.startswith(_SYSTEM_ID)), "")
     unleased = frozenset(entry.removeprefix(_UNLEASED) for entry in entries if entry.startswith(_UNLEASED))
     claims = next((entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS)), None)
-    return Published(
+    return PublishedFacts(
         luns,
         frozenset(former),
         disks,
         naming,
-        version[:_MOST_VERSION],
+        version[:_MAX_VERSION_CHARS],
         old,
         kept,
         initiators,

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which sectors of a LUN something covers. A sector has 512 bytes, and they are counted from the start of the LUN."""
+"""Extents: the sectors of a LUN that something covers.
+
+A sector has 512 bytes, and they are counted from the start of the LUN.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _ONE = re.compile(r"([0-9]{1,19})\+([1-9][0-9]{0,18})")
 
 
 def union(*parts: Iterable[tuple[int, int]]) -> Extents:
-    """All sectors of these. They may come in any order."""
+    """Merge extents, which may come in any order."""
     found: list[tuple[int, int]] = []
     for start, length in sorted(chain(*parts)):
         if found and start <= sum(found[-1]):
@@ -26,22 +29,22 @@ def union(*parts: Iterable[tuple[int, int]]) -> Extents:
 
 
 def size(extents: Extents) -> int:
-    """The number of sectors."""
+    """Return the number of sectors."""
     return sum(length for _, length in extents)
 
 
 def overlap(one: Extents, other: Extents) -> bool:
-    """True if a sector is in both."""
+    """Return True if a sector is in both."""
     return size(union(one, other)) < size(one) + size(other)
 
 
 def within(part: Extents, whole: Extents) -> bool:
-    """True if every sector of ``part`` is in ``whole``."""
+    """Return True if every sector of ``part`` is in ``whole``."""
     return part == whole or union(part, whole) == whole
 
 
 def show(extents: Extents) -> str:
-    """As in ``2048+8192 18432+8192``."""
+    """Format extents, as in ``2048+8192 18432+8192``."""
     return " ".join(f"{start}+{length}" for start, length in extents)
 
 

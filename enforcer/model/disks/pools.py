@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Pools: sets of disks that can run without some of their members, such as an md array or a ZFS pool.
+"""Pools: sets of disks that can run without some members, such as an md array or a ZFS pool.
 
 Two nodes could run one half each, under the leases of different disks. So a pool has a lease of its own, which is
 granted together with that of each member. Both leases have a fact whose key is the pool's resource, and whose value is
@@ -28,7 +28,7 @@ class PoolKind(StrEnum):
     LVM = "lvm"
 
 
-_WORDS = {PoolKind.MD: "md array", PoolKind.ZFS: "ZFS pool", PoolKind.BTRFS: "btrfs", PoolKind.LVM: "LVM RAID"}
+_KIND_NAMES = {PoolKind.MD: "md array", PoolKind.ZFS: "ZFS pool", PoolKind.BTRFS: "btrfs", PoolKind.LVM: "LVM RAID"}
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -40,7 +40,7 @@ class Pool:
     name: str = field(default="", compare=False)
 
     def __str__(self) -> str:
-        return f"{_WORDS[self.kind]} {self.name or self.id}"
+        return f"{_KIND_NAMES[self.kind]} {self.name or self.id}"
 
     @property
     def resource(self) -> ResourceId:
@@ -48,7 +48,7 @@ class Pool:
 
 
 def is_pool(lun: str) -> bool:
-    """Tell whether a lease on this is for a pool."""
+    """Return True if a lease on this is for a pool."""
     return lun.startswith(_PREFIX) and _LUN.fullmatch(lun) is not None
 
 

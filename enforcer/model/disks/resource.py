@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Names of what is protected.
+"""Names and descriptions of the protected resources and devices.
 
-The unit of exclusion is the LUN, named by its hardware identity. What lies inside it (a partition, a logical
-volume) is a path below that name. Two uses meet if one path leads to, or through, the other: a writer of the
-whole disk meets every partition, two partitions do not meet. That is all the intent locking there is: a store
-reads the whole subtree of a LUN and writes only if nothing in it has changed since.
+The unit of exclusion is the LUN, named by its hardware identity. What lies inside it (a partition, a logical volume) is
+a path below that name. Two uses overlap if one path leads to, or through, the other: a writer of the whole disk
+overlaps every partition, two partitions do not overlap. That is all the intent locking there is: a store reads the
+whole subtree of a LUN and writes only if nothing in it has changed since.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ GIVE_A_NAME = "give it a name in [disks] of enforcer.toml"
 TRANSPORTS = ("iscsi", "fc", "sas", "nvme-fabrics", "rbd", "local")
 OTHER_TRANSPORT = "other"  # surely none of those: nbd, ublk, DRBD
 UNKNOWN_TRANSPORT = "unknown"  # perhaps any of those: the paths have gone
-LOOK_LOCAL = frozenset({"local", "sas"})  # a server's own disks are SAS too
+LOCAL_TRANSPORTS = frozenset({"local", "sas"})  # a server's own disks are SAS too
 
 
 class DevNum(NamedTuple):
@@ -48,13 +48,13 @@ class DevNum(NamedTuple):
         return cls(dev >> 20, dev & 0xFFFFF)
 
     def to_kernel(self) -> int:
-        """The kernel's own dev_t, as BPF programs see it."""
+        """Return the kernel's own dev_t, as BPF programs see it."""
         return self.major << 20 | self.minor
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class ResourceId:
-    """``wwn-0x5000c500/p1``: the canonical LUN name, then the path of the part inside it."""
+    """The canonical LUN name and the path of a part inside it, such as ``wwn-0x5000c500/p1``."""
 
     lun: str
     path: tuple[str, ...] = ()
@@ -68,49 +68,49 @@ class ResourceId:
         lun, *path = text.split("/")
         return cls(lun, tuple(path))
 
-    def meets(self, other: ResourceId) -> bool:
-        """True if one of the two lies in the other (or they are the same)."""
+    def overlaps(self, other: ResourceId) -> bool:
+        """Return True if one of the two lies in the other, or they are the same."""
         if self.lun != other.lun:
             return False
         shorter = min(len(self.path), len(other.path))
         return self.path[:shorter] == other.path[:shorter]
 
-    def wholes(self) -> list[ResourceId]:
-        """All that it lies in: the LUN first, itself last."""
-        return [*_wholes(self.lun, self.path[:-1]), self] if self.path else [self]
+    def with_ancestors(self) -> list[ResourceId]:
+        """List all resources that contain this one: the LUN first, itself last."""
+        return [*_ancestors(self.lun, self.path[:-1]), self] if self.path else [self]
 
 
 @lru_cache(maxsize=256)  # hundreds of volumes lie in the same disk
-def _wholes(lun: str, path: tuple[str, ...]) -> tuple[ResourceId, ...]:
+def _ancestors(lun: str, path: tuple[str, ...]) -> tuple[ResourceId, ...]:
     return tuple(ResourceId(lun, path[:length]) for length in range(len(path) + 1))
 
 
-class Resources:
-    """Some resources. To ask whether one meets any of them costs no more if they are many."""
+class ResourceSet:
+    """A set of resources whose overlap check does not get slower with its size."""
 
     def __init__(self, resources: Iterable[ResourceId] = ()) -> None:
         self.all = frozenset(resources)
-        self._wholes = {whole for each in self.all for whole in each.wholes()}
+        self._ancestors = {whole for each in self.all for whole in each.with_ancestors()}
 
-    def meet(self, resource: ResourceId) -> bool:
-        """True if it meets one of them."""
-        return bool(self.all) and (resource in self._wholes or not self.all.isdisjoint(resource.wholes()))
+    def overlaps(self, resource: ResourceId) -> bool:
+        """Return True if the resource overlaps one of the set."""
+        return bool(self.all) and (resource in self._ancestors or not self.all.isdisjoint(resource.with_ancestors()))
 
 
 class Mode(StrEnum):
-    """How a resource is used, in the words of the DLM (Documentation/filesystems/gfs2-glocks.rst)."""
+    """A lease mode, in the terms of the DLM (Documentation/filesystems/gfs2-glocks.rst)."""
 
     EX = "EX"  # ordinary filesystem, swap, raw write, mkfs
     CW = "CW"  # cluster filesystem with its own lock manager up
     PR = "PR"  # read-only, device write-protected
 
     def compatible(self, other: Mode) -> bool:
-        """EX conflicts with everything, CW and PR with each other."""
+        """Return True if the modes can coexist. EX conflicts with all, and CW and PR with each other."""
         return self is other and self is not Mode.EX
 
 
 class UseKind(StrEnum):
-    """What a caller wants of a resource; the words of ``on`` in a policy rule."""
+    """The kind of use that a caller wants; the values of ``on`` in a policy rule."""
 
     MOUNT = "mount"
     SWAP = "swap"
@@ -158,7 +158,10 @@ class Device:
 
     @property
     def path(self) -> str:
-        """The device file, for a command that people type; of a set, all its files. sysfs writes ``!`` for a slash."""
+        """The device file, for a command that people type; of a set, all its files.
+
+        sysfs writes ``!`` for a slash.
+        """
         return " ".join(f"/dev/{name.replace('!', '/')}" for name in self.name.split(", "))
 
     @property

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Ways to ask several disks, paths or servers at once, on the clock of the request. No task outlives its call."""
+"""Ask several disks, paths or servers concurrently, on the clock of the request.
+
+No task outlives its call.
+"""
 
 from __future__ import annotations
 
@@ -14,21 +17,23 @@ _T = TypeVar("_T")
 _FIRST = asyncio.FIRST_COMPLETED
 
 
-async def all_answers(works: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
-    """Wait for all answers. The first error ends the other works, and is raised."""
-    async with _ending(works) as tasks:
+async def all_answers(coroutines: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
+    """Wait for all answers. The first error cancels the other coroutines, and is raised."""
+    async with _run_and_cancel(coroutines) as tasks:
         return await asyncio.gather(*tasks)
 
 
-async def most_answers(works: Iterable[Coroutine[Any, Any, _T]], others_s: float) -> list[_T | OSError]:
-    """Wait for one answer, and leave out those that are much slower. Each work must have a limit of its own.
+async def prompt_answers(coroutines: Iterable[Coroutine[Any, Any, _T]], others_s: float) -> list[_T | OSError]:
+    """Wait for one answer, and leave out those that are much slower.
+
+    Each coroutine must have a timeout of its own.
 
     The others get ``others_s`` from the start, and at least a quarter of it after the first answer. An OSError stands
     for each answer that is missing.
     """
     clock = asyncio.get_running_loop().time
     end_s = clock() + others_s
-    async with _ending(works) as tasks:
+    async with _run_and_cancel(coroutines) as tasks:
         waiting = set(tasks)
         while waiting and not any(task.done() and task.exception() is None for task in tasks):
             _, waiting = await asyncio.wait(waiting, return_when=_FIRST)
@@ -38,17 +43,18 @@ async def most_answers(works: Iterable[Coroutine[Any, Any, _T]], others_s: float
 
 
 async def first_answer(
-    asks: Sequence[Callable[[], Coroutine[Any, Any, _T]]], next_s: float, passes: Callable[[BaseException], bool]
+    asks: Sequence[Callable[[], Coroutine[Any, Any, _T]]], next_s: float, can_try_next: Callable[[BaseException], bool]
 ) -> _T:
-    """Ask one after the other, and return the first answer. After ``next_s``, the next is asked beside a slow one.
+    """Ask one after the other, and return the first answer.
 
-    ``passes(error)`` tells whether another one may still answer. If none does, the last error is raised.
+    After ``next_s``, the next is asked beside a slow one. ``can_try_next(error)`` returns True if another one may still
+    answer. If none does, the last error is raised.
     """
     clock = asyncio.get_running_loop().time
     unasked = list(asks)
     waiting = set[asyncio.Task[_T]]()
     next_at_s = 0.0
-    async with _ending(list[Coroutine[Any, Any, _T]]()) as tasks:
+    async with _run_and_cancel(list[Coroutine[Any, Any, _T]]()) as tasks:
         while True:
             if unasked and (not tasks or tasks[-1].done() or clock() >= next_at_s):
                 tasks.append(request_clock.start(unasked.pop(0)()))
@@ -58,7 +64,7 @@ async def first_answer(
             done, waiting = await asyncio.wait(waiting, timeout=within_s, return_when=_FIRST)
             for task in sorted(done, key=lambda task: task.exception() is not None):
                 error = task.exception()
-                if error is None or not passes(error):
+                if error is None or not can_try_next(error):
                     return task.result()
             if not waiting and not unasked:
                 return done.pop().result()
@@ -72,9 +78,9 @@ def _answer_of(task: asyncio.Task[_T]) -> _T | OSError:
 
 
 @contextlib.asynccontextmanager
-async def _ending(works: Iterable[Coroutine[Any, Any, _T]]) -> AsyncIterator[list[asyncio.Task[_T]]]:
-    """Start the works, and end all tasks of the list afterwards."""
-    tasks = [request_clock.start(work) for work in works]
+async def _run_and_cancel(coroutines: Iterable[Coroutine[Any, Any, _T]]) -> AsyncIterator[list[asyncio.Task[_T]]]:
+    """Start the coroutines as tasks, and cancel all tasks of the list afterwards."""
+    tasks = [request_clock.start(work) for work in coroutines]
     try:
         yield tasks
     finally:

@@ -18,36 +18,36 @@ WISHES = "wishes"  # in the place of a LUN; the name of a real one has a dash
 AWAITED = "awaited"  # a wish's fact: the lease that a caller waits for. Its holder gives that back first.
 
 
-def inside(whole: ResourceId, *parts: str) -> ResourceId:
-    """A part of a resource."""
+def child_resource(whole: ResourceId, *parts: str) -> ResourceId:
+    """Return a part of a resource."""
     return ResourceId(whole.lun, (*whole.path, *parts))
 
 
-def around(part: ResourceId) -> ResourceId:
-    """What a part lies in."""
+def parent_resource(part: ResourceId) -> ResourceId:
+    """Return the resource that a part lies in."""
     return ResourceId(part.lun, part.path[:-1])
 
 
 def is_volume(resource: ResourceId) -> bool:
-    """True for a logical volume."""
+    """Return True for a logical volume."""
     return bool(resource.path) and resource.path[-1].startswith(VOLUME)
 
 
 def is_change(resource: ResourceId) -> bool:
-    """True for what an LVM command holds while it changes a group."""
+    """Return True for a resource that an LVM command holds while it changes a group."""
     return bool(resource.path) and resource.path[-1] in (METADATA, CHANGE)
 
 
-def lies_on_volumes(device: Device) -> bool:
-    """True for a volume with a lease of its own, and for what stands on one."""
+def has_volume_extents(device: Device) -> bool:
+    """Return True for a volume with a lease of its own, and for a device on top of one."""
     return any(is_volume(resource) for resource, _ in device.extents)
 
 
 def is_on_volumes(device: Device) -> bool:
-    """Do the same by its names alone, so also for a volume whose sectors are unknown."""
+    """Return True if a device's names show a volume, even one whose sectors are unknown."""
     return any(map(is_volume, device.resources))
 
 
 def volume_name(device: Device) -> str:
-    """GROUP/VOLUME, or "" for another device."""
+    """Return GROUP/VOLUME, or "" for another device."""
     return next((alias[3:] for alias in device.aliases if alias.startswith("lv:")), "")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The words for keys that this node keeps on a LUN without a lease. Every way out uses the same."""
+"""Messages about keys that this node keeps on a LUN without a lease, shared by all cleanup paths."""
 
 from __future__ import annotations
 
@@ -7,13 +7,16 @@ import shlex
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from enforcer.model.outlasting import holds
-from enforcer.model.reservations.reservation import Report
+from enforcer.model.outlasting import holds_reservation
+from enforcer.model.reservations.reservation import ReservationReport
 
 
 @dataclass(frozen=True, slots=True)
-class LeftKeys:
-    """``stands``: the storage has shown that they hold its reservation. The texts are not escaped."""
+class LeftoverKeys:
+    """Keys that stay on a LUN, with the reason and the remedy.
+
+    ``stands``: the storage has shown that they hold its reservation. The texts are not escaped.
+    """
 
     lun: str
     stands: bool
@@ -28,29 +31,35 @@ def clear_command(lun: str) -> str:
     return f"enforcer reservation clear {shlex.quote(lun)}"
 
 
-def left_keys(
+def describe_leftover_keys(
     lun: str,
-    report: Report | None,
+    report: ReservationReport | None,
     own: Collection[int],
     *,
     evicted: Collection[str] = (),
     use: str = "",
-    trouble: str = "",
-) -> LeftKeys:
-    """Say why the keys ``own`` stay. ``report`` is None if the storage is silent.
+    problem: str = "",
+) -> LeftoverKeys:
+    """Describe why the keys ``own`` stay. ``report`` is None if the storage does not answer.
 
-    ``use`` names a use on this node. ``trouble`` says why keys that nothing needs could not be removed.
+    ``use`` names a use on this node. ``problem`` is why keys that nothing needs could not be removed.
     """
     clear = clear_command(lun)
     if report is None:
-        return LeftKeys(lun, False, "the storage does not answer, so this node may still reserve it", f"later: {clear}")
-    if not any(holds(report, key) for key in own):
-        return LeftKeys(lun, False, "a key of this node stays, and shuts nobody out", f"to remove it: {clear}")
+        return LeftoverKeys(
+            lun, False, "the storage does not answer, so this node may still reserve it", f"later: {clear}"
+        )
+    if not any(holds_reservation(report, key) for key in own):
+        return LeftoverKeys(lun, False, "a key of this node stays, and shuts nobody out", f"to remove it: {clear}")
     stays = "this node's reservation stays and shuts other machines out"
-    if trouble:
-        return LeftKeys(lun, True, f"{stays}, because {trouble}", f"when that is fixed: {clear}")
+    if problem:
+        return LeftoverKeys(lun, True, f"{stays}, because {problem}", f"when that is fixed: {clear}")
     if use:
         paths = "A write by a new path of this node fails too"
-        return LeftKeys(lun, True, f"{stays}, because it is in use here ({use}). {paths}", f"after that use: {clear}")
+        return LeftoverKeys(
+            lun, True, f"{stays}, because it is in use here ({use}). {paths}", f"after that use: {clear}"
+        )
     who = f"{' and '.join(evicted)} was evicted and" if evicted else "a node that was evicted"
-    return LeftKeys(lun, True, f"{stays}, because {who} may still write", f"once it is off or has rebooted: {clear}")
+    return LeftoverKeys(
+        lun, True, f"{stays}, because {who} may still write", f"once it is off or has rebooted: {clear}"
+    )

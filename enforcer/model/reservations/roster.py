@@ -21,8 +21,11 @@ def boot_of(holder: Holder) -> Boot:
     return holder.node, holder.boot_id
 
 
-class Role(StrEnum):
-    """A member's state. Only the member itself makes it a writer. A bar is for good once an abort may be on its way."""
+class RosterRole(StrEnum):
+    """A member's state. Only the member itself makes it a writer.
+
+    A bar is permanent once an abort may be on its way.
+    """
 
     IDLE = "idle"  # it may be registered, and has no use of the LUN
     WRITER = "writer"
@@ -31,13 +34,13 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class RosterMember:
     """One boot of one node on one LUN."""
 
     node: str
     boot_id: str
     key: int
-    role: Role
+    role: RosterRole
     initiators: tuple[str, ...] = ()  # by which the storage knows it: iSCSI names, NVMe host identifiers
     aborts: int = 0  # how many preemptions, with or without an abort, may have been sent since it was barred
     host: str = ""  # of an evicted member, where that is not the node's name: its marks on the disk bear it
@@ -47,34 +50,37 @@ class Member:
         return self.node, self.boot_id
 
     @property
-    def deposed(self) -> bool:
+    def is_deposed(self) -> bool:
         """True if it has lost the LUN, and may still try to write."""
-        return self.role in (Role.BARRED, Role.EVICTED)
+        return self.role in (RosterRole.BARRED, RosterRole.EVICTED)
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The members of a LUN and all leases on it, at one moment. Boots that are proven over are no members."""
+    """The members of a LUN and all leases on it, at one moment.
 
-    members: tuple[Member, ...] = ()
+    Boots that are proven over are no members.
+    """
+
+    members: tuple[RosterMember, ...] = ()
     leases: tuple[HeldLease, ...] = ()
 
-    def member(self, boot: Boot) -> Member | None:
+    def member(self, boot: Boot) -> RosterMember | None:
         return next((each for each in self.members if each.boot == boot), None)
 
     def leases_of(self, boot: Boot) -> tuple[HeldLease, ...]:
-        """The leases under which a boot may write."""
+        """Return the leases under which a boot may write."""
         return tuple(h for h in self.leases if boot_of(h.lease.holder) == boot and h.lease.mode is not Mode.PR)
 
-    def entering(self, member: Member) -> Roster:
-        """The roster with this member, in the place of its boot's entry."""
+    def with_member(self, member: RosterMember) -> Roster:
+        """Return the roster with this member in place of its boot's entry."""
         members = (*self.without(member.boot).members, member)
         return Roster(tuple(sorted(members, key=lambda each: each.boot)), self.leases)
 
     def without(self, *boots: Boot) -> Roster:
         return Roster(tuple(each for each in self.members if each.boot not in boots), self.leases)
 
-    def freeing(self, leases: Iterable[HeldLease]) -> Roster:
-        """The roster without these leases."""
+    def without_leases(self, leases: Iterable[HeldLease]) -> Roster:
+        """Return the roster without these leases."""
         gone = {(h.lease.resource, h.lease.holder) for h in leases}
         return Roster(self.members, tuple(h for h in self.leases if (h.lease.resource, h.lease.holder) not in gone))

@@ -26,8 +26,8 @@ from enforcer.model.disks.resource import (
 from enforcer.model.intent import Caller, Intent
 from enforcer.policy.checks.loops import decide_loop
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
-from enforcer.policy.engine import Decision, Facts, Guarding, PolicyVerdict, decide, guards
-from enforcer.policy.fields import Fields, errno_name
+from enforcer.policy.engine import Decision, DeviceGuard, PolicyFacts, PolicyVerdict, decide, decide_guard
+from enforcer.policy.fields import TomlTable, errno_name
 from enforcer.policy.parse import load, parse, transports
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.policy.words import spelling
@@ -46,8 +46,8 @@ class CaseErrors(LocatedErrors):
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
-    """What must come out; None is not looked at."""
+class ExpectedDecision:
+    """The expected outcome of a case. A field that is None is not checked."""
 
     action: PolicyVerdict
     mode: RuleMode | None = None
@@ -58,13 +58,13 @@ class Expected:
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class PolicyCase:
     """One intent and what is expected of it."""
 
     name: str
     intent: Intent
-    facts: Facts
-    expected: Expected
+    facts: PolicyFacts
+    expected: ExpectedDecision
     policy: Policy | None  # None: whatever policy is being tested
     file: str
     line: int
@@ -72,11 +72,11 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class CaseResult:
-    """What came out."""
+    """The actual outcome of a case."""
 
-    case: Case
+    case: PolicyCase
     decision: Decision
-    guarding: Guarding | None
+    guarding: DeviceGuard | None
     differences: tuple[str, ...]  # one clause each; empty if all is as expected
 
     @property
@@ -85,10 +85,13 @@ class CaseResult:
         return not self.differences
 
 
-def load_cases(paths: Iterable[str | Path]) -> list[Case]:
-    """The cases of files, and of all ``*.toml`` in directories. Raises CaseErrors and PolicyErrors."""
+def load_cases(paths: Iterable[str | Path]) -> list[PolicyCase]:
+    """Load the cases of files, and of all ``*.toml`` in directories.
+
+    Raises CaseErrors and PolicyErrors.
+    """
     problems: list[Problem] = []
-    cases: list[Case] = []
+    cases: list[PolicyCase] = []
     for path in map(Path, paths):
         for file in sorted(path.glob("*.toml")) if path.is_dir() else [path]:
             content = read_bytes(str(file), problems)
@@ -102,13 +105,13 @@ def load_cases(paths: Iterable[str | Path]) -> list[Case]:
     return cases
 
 
-def run_case(case: Case, policy: Policy | None = None) -> CaseResult:
+def run_case(case: PolicyCase, policy: Policy | None = None) -> CaseResult:
     """Decide one case under its own policy, or under ``policy`` if it brings none."""
     policy = case.policy or policy or Policy()
     decision = decide(policy, case.intent, case.facts)
     if case.intent.kind is UseKind.LOOP and decision.forbidden:  # perhaps by a rule that is only against writing opens
         decision = decision if (of_loop := decide_loop(policy, case.intent)).forbidden else of_loop
-    guarding = guards(policy, case.intent.device, case.facts) if case.intent.device else None
+    guarding = decide_guard(policy, case.intent.device, case.facts) if case.intent.device else None
     actual: dict[str, object] = {
         "action": decision.action,
         "mode": decision.mode,
@@ -122,17 +125,17 @@ def run_case(case: Case, policy: Policy | None = None) -> CaseResult:
         wanted = getattr(case.expected, item.name)
         if wanted is not None and wanted != actual[item.name]:
             name = "verdict" if item.name == "action" else item.name
-            differences.append(f"{name} is {_written(actual[item.name])}, expected {_written(wanted)}")
+            differences.append(f"{name} is {_format_value(actual[item.name])}, expected {_format_value(wanted)}")
     return CaseResult(case, decision, guarding, tuple(differences))
 
 
-def _written(value: object) -> str:
-    """A value as it stands in a case file."""
+def _format_value(value: object) -> str:
+    """Format a value as it is written in a case file."""
     return json.dumps(spelling(value) if isinstance(value, StrEnum) else value)
 
 
-def _cases(document: Document) -> list[Case]:
-    top = Fields(document, (), document.data, CASE_KEYS[""])
+def _cases(document: Document) -> list[PolicyCase]:
+    top = TomlTable(document, (), document.data, CASE_KEYS[""])
     policy: Policy | None = None
     files = top.strings("policy_files")
     if files:
@@ -143,15 +146,15 @@ def _cases(document: Document) -> list[Case]:
     return [_case(fields, devices, policy) for fields in _tables(top, "case")]
 
 
-def _tables(top: Fields, key: str) -> list[Fields]:
+def _tables(top: TomlTable, key: str) -> list[TomlTable]:
     value = top.data.get(key, [])
     if not isinstance(value, list) or not all(isinstance(item, dict) for item in value):
         top.problem(key, f'"{key}" is not a list of tables', f"Write [[{key}]]")
         return []
-    return [Fields(top.document, (key, index), item, CASE_KEYS[key]) for index, item in enumerate(value)]
+    return [TomlTable(top.document, (key, index), item, CASE_KEYS[key]) for index, item in enumerate(value)]
 
 
-def _device(fields: Fields) -> Device:
+def _device(fields: TomlTable) -> Device:
     name = fields.string("name")
     resources = tuple(sorted(ResourceId.parse(text) for text in fields.any_strings("resources")))
     dev = DevNum(0, 0)
@@ -171,7 +174,7 @@ def _device(fields: Fields) -> Device:
     )
 
 
-def _case(fields: Fields, devices: dict[str, Device], policy: Policy | None) -> Case:
+def _case(fields: TomlTable, devices: dict[str, Device], policy: Policy | None) -> PolicyCase:
     intent = fields.table("intent", CASE_KEYS["case.intent"])
     expect = fields.table("expect", CASE_KEYS["case.expect"])
     name = intent.string("device")
@@ -193,7 +196,7 @@ def _case(fields: Fields, devices: dict[str, Device], policy: Policy | None) -> 
         unit=intent.string("unit"),
         cgroup="/",
     )
-    return Case(
+    return PolicyCase(
         name=fields.string("name"),
         intent=Intent(
             id=0,
@@ -205,8 +208,8 @@ def _case(fields: Fields, devices: dict[str, Device], policy: Policy | None) -> 
             dev=device.dev if device else None,
             device=device,
         ),
-        facts=Facts(frozenset(fields.any_strings("seen_by")), fields.string("unresolved")),
-        expected=Expected(
+        facts=PolicyFacts(frozenset(fields.any_strings("seen_by")), fields.string("unresolved")),
+        expected=ExpectedDecision(
             action=expect.choice(verdicts[0] if verdicts else "verdict", PolicyVerdict, PolicyVerdict.PERMIT),
             mode=expect.choice("mode", RuleMode, RuleMode.ENFORCE) if expect.has("mode") else None,
             rule=expect.string("rule") if expect.has("rule") else None,

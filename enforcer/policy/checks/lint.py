@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What is allowed in a policy but hardly meant. Warnings, with file and line; nothing here stops a reload."""
+"""Warn, with file and line, of what a policy allows but hardly intends. Nothing stops a reload."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from enforcer.policy.checks import never, spellings
 from enforcer.policy.document import Problem
 from enforcer.policy.earlier import EarlierRules
 from enforcer.policy.masks import covers
-from enforcer.policy.match import NETWORK_LIKE, Answer, any_mask, match_device
-from enforcer.policy.rules import Policy, Rule, RuleMode, RuleVerdict, Subject
+from enforcer.policy.match import NETWORK_LIKE, MatchResult, any_mask_matches, match_device
+from enforcer.policy.rules import Policy, Rule, RuleMode, RuleSubject, RuleVerdict
 
 # Uses that write to a device: a rule that means one of them nearly always means all.
 WRITING_USES = (UseKind.MOUNT, UseKind.SWAP, UseKind.WRITE_OPEN, UseKind.DM_LOAD)
@@ -35,24 +35,26 @@ _LIKE_A_POLICY = re.compile(r"[0-9]{2}-.+\.toml(?:\.txt)?", re.IGNORECASE)
 
 
 def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:
-    """All warnings for a policy, masks that match nothing last; ``devices`` are those of this node."""
+    """List all warnings for a policy, masks that match nothing last. ``devices`` are this node's."""
     devices = tuple(devices)
     files = [Path(file) for file in policy.files if Path(file).exists()]  # not those parsed from a text
     trusted = dict.fromkeys(path for file in files for path in (file.parent, file))
-    problems = [warning for path in trusted for warning in _trust(path)]
-    problems += [warning for place in dict.fromkeys(file.parent for file in files) for warning in _passed_over(place)]
+    problems = [warning for path in trusted for warning in _check_permissions(path)]
+    problems += [
+        warning for place in dict.fromkeys(file.parent for file in files) for warning in _check_ignored_files(place)
+    ]
     earlier = EarlierRules(policy.rules)
     for rule in policy.rules:
-        problems += unreached(rule, earlier.before(rule))
+        problems += check_reachable(rule, earlier.candidates_for(rule))
         earlier.add(rule)
-        problems += _uses(rule)
-        problems += _network(rule)
-        problems += _subject(rule)
-        problems += _prepares(rule)
-        problems += _system(rule, devices)
-        problems += _unstable(rule)
-        problems += _unclear(rule, policy)
-        problems += _copies(rule)
+        problems += _check_uses(rule)
+        problems += _check_network_types(rule)
+        problems += _check_subject(rule)
+        problems += _check_prepare(rule)
+        problems += _check_system_disks(rule, devices)
+        problems += _check_unstable_names(rule)
+        problems += _check_ambiguous_masks(rule, policy)
+        problems += _check_copies(rule)
     return [*problems, *never.warnings(policy)]
 
 
@@ -60,8 +62,11 @@ def _warn(rule: Rule, message: str, remedy: str) -> Problem:
     return Problem(rule.file, rule.line, f"rule {rule.id}: {message}", remedy)
 
 
-def _trust(path: Path) -> list[Problem]:
-    """Who else may change a file or directory. (Root is refused files that everybody may write anyway.)"""
+def _check_permissions(path: Path) -> list[Problem]:
+    """Warn if others than root may change a file or directory.
+
+    Root is refused files that everybody may write anyway.
+    """
     try:
         status = path.stat()
     except OSError:
@@ -76,8 +81,11 @@ def _trust(path: Path) -> list[Problem]:
     return found
 
 
-def _passed_over(directory: Path) -> list[Problem]:
-    """Files that somebody took for policies: their name ends in .TOML, or an editor has added .txt to it."""
+def _check_ignored_files(directory: Path) -> list[Problem]:
+    """Warn of files that look like policies but are not read.
+
+    Their name ends in .TOML, or an editor has added .txt to it.
+    """
     try:
         names = sorted(entry.name for entry in directory.iterdir())
     except OSError:
@@ -90,15 +98,18 @@ def _passed_over(directory: Path) -> list[Problem]:
     ]
 
 
-def unreached(rule: Rule, earlier: Sequence[Rule]) -> list[Problem]:
-    """A warning if earlier rules surely decide all that the rule is about."""
-    deciders = [next((other for other in earlier if _decides_for(other, rule, kind)), None) for kind in rule.on]
+def check_reachable(rule: Rule, earlier: Sequence[Rule]) -> list[Problem]:
+    """Return a warning if earlier rules surely decide all that the rule covers."""
+    deciders = [next((other for other in earlier if _shadows(other, rule, kind)), None) for kind in rule.on]
     found = [other for other in deciders if other is not None]
-    return [never_reached(rule, found)] if found and len(found) == len(deciders) else []
+    return [unreachable_warning(rule, found)] if found and len(found) == len(deciders) else []
 
 
-def never_reached(rule: Rule, deciders: Iterable[Rule], where: str = "") -> Problem:
-    """The warning, with the rules that decide before; ``where`` is " on this node" if it may be reached elsewhere."""
+def unreachable_warning(rule: Rule, deciders: Iterable[Rule], where: str = "") -> Problem:
+    """Build the warning for a rule that is never reached, with the rules that decide before it.
+
+    ``where`` is " on this node" if it may be reached elsewhere.
+    """
     first = tuple(dict.fromkeys(deciders))
     names = ", ".join(f"{other.id} ({other.file}:{other.line})" for other in first)
     remedy = "Put it before them, or remove it"
@@ -107,8 +118,8 @@ def never_reached(rule: Rule, deciders: Iterable[Rule], where: str = "") -> Prob
     return _warn(rule, f"is never reached{where}: decided before by {names}", remedy)
 
 
-def _decides_for(other: Rule, rule: Rule, kind: UseKind) -> bool:
-    """True if ``other`` surely decides all that ``rule`` could, for one kind of use."""
+def _shadows(other: Rule, rule: Rule, kind: UseKind) -> bool:
+    """Return True if ``other`` surely decides all that ``rule`` could, for one kind of use."""
     return (
         conditions_covered(other, rule, kind)
         and _devices_covered(other.match.device, rule.match.device)
@@ -117,7 +128,7 @@ def _decides_for(other: Rule, rule: Rule, kind: UseKind) -> bool:
 
 
 def conditions_covered(other: Rule, rule: Rule, kind: UseKind) -> bool:
-    """The same for a device that both rules are about."""
+    """Return True if ``other`` surely decides all that ``rule`` could on a device that both match."""
     if kind not in other.uses:
         return False
     wide, narrow = other.match, rule.match
@@ -126,7 +137,7 @@ def conditions_covered(other: Rule, rule: Rule, kind: UseKind) -> bool:
         if not same:
             return False
     # A catch-all does not name types that have no device, so it takes nothing from a rule that does.
-    if not wide.fstype and not narrow.device and any_mask(narrow.fstype, NO_DEVICE):
+    if not wide.fstype and not narrow.device and any_mask_matches(narrow.fstype, NO_DEVICE):
         return False
     if kind is not UseKind.MOUNT and (wide.fstype or wide.target):
         return False  # they only perhaps match what is not a mount
@@ -138,30 +149,30 @@ def conditions_covered(other: Rule, rule: Rule, kind: UseKind) -> bool:
 
 
 def _devices_covered(wide: tuple[str, ...], narrow: tuple[str, ...]) -> bool:
-    """As ``_all_covered``, for devices: a rule on a volume group decides for its volumes, too."""
+    """Compare device masks like ``_all_covered``. A rule on a volume group covers its volumes too."""
     if not wide:
         return True
-    surely, _ = spellings.masks(wide)
+    surely, _ = spellings.expand_masks(wide)
     return bool(narrow) and all(
-        not spellings.meaning(glob).perhaps
-        and any(covers(mask, name) for mask in surely for name in spellings.around(glob))
+        not spellings.interpret_mask(glob).perhaps
+        and any(covers(mask, name) for mask in surely for name in spellings.implied_names(glob))
         for glob in narrow
     )
 
 
 def _all_covered(wide: tuple[str, ...], narrow: tuple[str, ...]) -> bool:
-    """True if every mask of ``narrow`` lies in one of ``wide``; no masks at all are "any"."""
+    """Return True if every mask of ``narrow`` lies in one of ``wide``. No masks at all mean "any"."""
     if not wide:
         return True
     return bool(narrow) and all(any(covers(mask, glob) for mask in wide) for glob in narrow)
 
 
-def _subject_covers(wide: Subject, narrow: Subject) -> bool:
-    """True if each condition of ``wide`` is one of ``narrow``."""
+def _subject_covers(wide: RuleSubject, narrow: RuleSubject) -> bool:
+    """Return True if each condition of ``wide`` is one of ``narrow``."""
     return all(getattr(wide, name) in (None, getattr(narrow, name)) for name in ("unit", "uid", "exe", "comm"))
 
 
-def _uses(rule: Rule) -> list[Problem]:
+def _check_uses(rule: Rule) -> list[Problem]:
     if rule.mode is RuleMode.OFF or rule.match.source or not rule.on.intersection(WRITING_USES):
         return []
     if rule.match.fstype and not rule.match.needs_device:
@@ -173,31 +184,34 @@ def _uses(rule: Rule) -> list[Problem]:
     return [_warn(rule, f"leaves {', '.join(missing)} of its devices to later rules and defaults", remedy)]
 
 
-def _network(rule: Rule) -> list[Problem]:
+def _check_network_types(rule: Rule) -> list[Problem]:
     if rule.mode is RuleMode.OFF or rule.verdict is RuleVerdict.REFUSE or rule.match.needs_device:
         return []
-    if not rule.match.source and not any_mask(rule.match.fstype, NETWORK_LIKE):
+    if not rule.match.source and not any_mask_matches(rule.match.fstype, NETWORK_LIKE):
         return []
     what = "names types that lie on no device, so there is nothing to lease and it refuses them"
     return [_warn(rule, what, 'Write verdict = "refuse" to say so, or remove those types')]
 
 
-def _subject(rule: Rule) -> list[Problem]:
+def _check_subject(rule: Rule) -> list[Problem]:
     comm = rule.match.subject.comm
     if comm is None or rule.mode is RuleMode.AUDIT or (not comm.negate and rule.mode is RuleMode.ENFORCE):
         return []
     return [_warn(rule, "lets callers through by comm, which every program can set", "Use unit or exe instead")]
 
 
-def _prepares(rule: Rule) -> list[Problem]:
-    """A mount through fsconfig(2) names its mount point only when it is done."""
+def _check_prepare(rule: Rule) -> list[Problem]:
+    """Warn of a rule with steps that names only a mount point.
+
+    A mount through fsconfig(2) names its mount point only when it is done.
+    """
     if not rule.prepare or not rule.match.target or rule.match.device or rule.match.source:
         return []
     what = "has its steps done before other mounts, too: newer versions of mount pass their mount point too late"
     return [_warn(rule, what, 'Name the device as well, as in "vg:data"')]
 
 
-def _unstable(rule: Rule) -> list[Problem]:
+def _check_unstable_names(rule: Rule) -> list[Problem]:
     names = [glob for glob in rule.match.device if UNSTABLE_NAME.match(glob)]
     if not names:
         return []
@@ -205,16 +219,16 @@ def _unstable(rule: Rule) -> list[Problem]:
     return [_warn(rule, what, 'Name the LUN, as in "wwn-0x5000c500*"')]
 
 
-def _unclear(rule: Rule, policy: Policy) -> list[Problem]:
+def _check_ambiguous_masks(rule: Rule, policy: Policy) -> list[Problem]:
     """Warn of each device mask that has several meanings."""
     return [
         replace(_warn(rule, each.problem, each.remedy), line=policy.line_of(rule, "match", "device", index))
-        for index, each in enumerate(map(spellings.meaning, rule.match.device))
+        for index, each in enumerate(map(spellings.interpret_mask, rule.match.device))
         if each.problem and each.perhaps
     ]
 
 
-def _copies(rule: Rule) -> list[Problem]:
+def _check_copies(rule: Rule) -> list[Problem]:
     """Warn of a rule that calls more disks copies than its author may think."""
     if not rule.copy or rule.mode is RuleMode.OFF:
         return []
@@ -223,15 +237,15 @@ def _copies(rule: Rule) -> list[Problem]:
     found = []
     if not match.device or any(covers(glob, "wwn-*") or covers(glob, "/dev/*") for glob in match.device):
         found.append(_warn(rule, "names no LUN, so it calls the origins copies too", by_lun))
-    elif same := [glob for glob in match.device if any(map(_INHERITED_NAME.match, spellings.masks((glob,))[0]))]:
+    elif same := [glob for glob in match.device if any(map(_INHERITED_NAME.match, spellings.expand_masks((glob,))[0]))]:
         found.append(_warn(rule, f"names its copies by {', '.join(same)}, which fits their origins too", by_lun))
-    if match.fstype or match.target or not match.subject.empty:
+    if match.fstype or match.target or not match.subject.is_empty:
         what = "calls its disks copies for every use, whatever its fstype, target and subject say"
         found.append(_warn(rule, what, "Move copy to a rule that names only the LUNs"))
     return found
 
 
-def _system(rule: Rule, devices: tuple[Device, ...]) -> list[Problem]:
+def _check_system_disks(rule: Rule, devices: tuple[Device, ...]) -> list[Problem]:
     if rule.mode is RuleMode.OFF or not rule.match.device:
         return []
     return [
@@ -241,5 +255,5 @@ def _system(rule: Rule, devices: tuple[Device, ...]) -> list[Problem]:
             "Narrow its device masks",
         )
         for device in devices
-        if device.system and match_device(rule, replace(device, system="")) is not Answer.NO
+        if device.system and match_device(rule, replace(device, system="")) is not MatchResult.NO
     ]

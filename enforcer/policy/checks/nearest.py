@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What somebody may have meant by a mask that fits no device: for "did you mean", never for a verdict."""
+"""Suggest a name for a mask that matches no device: for "did you mean", never for a verdict."""
 
 from __future__ import annotations
 
@@ -11,33 +11,39 @@ from enforcer.policy.checks import spellings
 from enforcer.policy.name_table import NameTable
 
 _KIND = re.compile(r"wwn-0x|(?:eui|nvme|scsi|virtio|drbd|given)-|(?:vg|lv|serial|partuuid|partlabel):|/dev/mapper/")
-_MOST_SLIPS = 2
+_MAX_TYPOS = 2
 _SHORTEST = 4  # characters that say something
 _WHOLE_NUMBER = 16  # digits of a WWN, which are unmistakable also inside a word
 
 
 def nearest(mask: str, names: Collection[str]) -> str:
-    """A mask or name that fits one of ``names``, or "": other capitals, a * that was left out, or a name inside."""
-    return KnownNames(names).nearest(mask)
+    """Return a similar mask or name that matches one of ``names``, or "".
+
+    It tries lower case, a missing *, and a name inside the mask.
+    """
+    return NameSuggester(names).nearest(mask)
 
 
 def nearest_lun(meant: Collection[str], luns: Collection[str]) -> str:
-    """Name the LUN that differs in the fewest characters, if they are few and no other LUN is as near; or ""."""
-    slips = sorted((min(_slips(name, lun) for name in meant), lun) for lun in luns)
-    if not slips or slips[0][0] > _MOST_SLIPS or (len(slips) > 1 and slips[1][0] == slips[0][0]):
+    """Return the LUN that differs in the fewest characters, or "".
+
+    They must be few, and no other LUN may be as near.
+    """
+    typos = sorted((min(_count_typos(name, lun) for name in meant), lun) for lun in luns)
+    if not typos or typos[0][0] > _MAX_TYPOS or (len(typos) > 1 and typos[1][0] == typos[0][0]):
         return ""
-    return slips[0][1]
+    return typos[0][1]
 
 
-def _slips(one: str, other: str) -> int:
+def _count_typos(one: str, other: str) -> int:
     """Count the wrong characters, or those of one piece that is missing or too much."""
     head = sum(takewhile(bool, map(str.__eq__, one, other)))
     tail = sum(takewhile(bool, map(str.__eq__, one[head:][::-1], other[head:][::-1])))
     return min(sum(map(str.__ne__, one, other)) + abs(len(one) - len(other)), max(len(one), len(other)) - head - tail)
 
 
-class KnownNames:
-    """Names that somebody may have meant, for many masks."""
+class NameSuggester:
+    """Suggests names for many masks from one set of known names."""
 
     def __init__(self, names: Collection[str]) -> None:
         self._all = NameTable(names)
@@ -49,19 +55,25 @@ class KnownNames:
         self._lengths = sorted({len(value) for value in self._by_value})
 
     def nearest(self, mask: str) -> str:
-        """As the function of this name."""
-        small = mask.lower()
-        if small != mask and any(True for each in spellings.meaning(small).surely for _ in self._all.fitting(each)):
-            return small
+        """Return a similar mask or name, as the function :func:`nearest` does."""
+        lowered = mask.lower()
+        if lowered != mask and any(
+            True for each in spellings.interpret_mask(lowered).surely for _ in self._all.matching(each)
+        ):
+            return lowered
         if len(mask) >= _SHORTEST and not spellings.WILDCARD.search(mask):
-            for start in spellings.meaning(mask).surely:
-                if any(True for _ in self._kinds.beginning(start)):
+            for start in spellings.interpret_mask(mask).surely:
+                if any(True for _ in self._kinds.starting_with(start)):
                     return f"{mask}*"
-        inside = [(len(_value(name)), name) for value, name in self._in(small) if _holds(small, value, name)]
+        inside = [
+            (len(_value(name)), name)
+            for value, name in self._values_in(lowered)
+            if _contains_value(lowered, value, name)
+        ]
         return max(inside, default=(0, ""))[1]
 
-    def _in(self, text: str) -> Iterator[tuple[str, str]]:
-        """The values that stand somewhere in a text, each with the names that have it."""
+    def _values_in(self, text: str) -> Iterator[tuple[str, str]]:
+        """Yield the values that occur in a text, each with the names that have it."""
         for length in self._lengths:
             for start in range(len(text) - length + 1):
                 value = text[start : start + length]
@@ -70,13 +82,13 @@ class KnownNames:
 
 
 def _value(name: str) -> str:
-    """A name without the word for its kind; "" for one that may mean another disk after the next boot."""
+    """Return a name without its kind's prefix; "" if it may mean another disk after the next boot."""
     kind = _KIND.match(name)
     return name[kind.end() :] if kind else ""
 
 
-def _holds(text: str, value: str, name: str) -> bool:
-    """True if ``value`` stands in ``text`` as a word of its own, or is so long that it cannot be chance."""
+def _contains_value(text: str, value: str, name: str) -> bool:
+    """Return True if ``value`` is a whole word in ``text``, or is too long to be there by chance."""
     if len(value) >= _WHOLE_NUMBER:
         return value in text
     joined = "a-z0-9" if name.startswith("serial:") else "a-z0-9_.+-"  # udev joins model and serial number by a _

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Warnings for masks that match nothing.
 
+``masks.py`` has the errors; these stay warnings, so that old files load.
+
 ``policy/masks.py`` has the errors; these stay warnings, so that old files load.
 """
 
@@ -12,7 +14,7 @@ from pathlib import Path
 
 from enforcer.policy.checks import spellings
 from enforcer.policy.document import KeyPath, Problem
-from enforcer.policy.masks import Check, Finding, has_wildcard, without_brackets
+from enforcer.policy.masks import MaskCheck, MaskProblem, has_wildcard, without_brackets
 from enforcer.policy.match import NETWORK_LIKE, ON_A_DEVICE
 from enforcer.policy.rules import Match, Policy
 from enforcer.util import pasted
@@ -42,42 +44,43 @@ _NAME_IT = 'Name the LUN, as in "wwn-0x5000c500*", or the group, as in "vg:data"
 
 
 def warnings(policy: Policy) -> list[Problem]:
-    """All such warnings, in the order of the rules."""
+    """List the warnings for masks that match nothing, in the order of the rules."""
     return [
         Problem(rule.file, policy.line_of(rule, "match", *path), f"rule {rule.id}: {message}", remedy)
         for rule in policy.rules
-        for path, (message, remedy) in _findings(rule.match)
+        for path, (message, remedy) in _mask_problems(rule.match)
     ]
 
 
-def _findings(match: Match) -> Iterator[tuple[KeyPath, Finding]]:
-    """Each finding, after the path of its mask in ``match``."""
+def _mask_problems(match: Match) -> Iterator[tuple[KeyPath, MaskProblem]]:
+    """Yield the path of each faulty mask in ``match``, with its problem."""
     subject = match.subject
-    checks: tuple[tuple[str, tuple[str, ...], Check], ...] = (
-        ("device", match.device, _device),
-        ("fstype", match.fstype, lambda glob: _fstype(glob) or _fstype_beside(glob, match)),
-        ("target", match.target, _path),
-        ("source", match.source, lambda glob: _source(glob, match)),
-        ("unit", (subject.unit.glob,) if subject.unit else (), _unit),
-        ("exe", (subject.exe.glob,) if subject.exe else (), _exe),
-        ("comm", (subject.comm.glob,) if subject.comm else (), _comm),
+    checks: tuple[tuple[str, tuple[str, ...], MaskCheck], ...] = (
+        ("device", match.device, _check_device),
+        ("fstype", match.fstype, lambda glob: _check_fstype(glob) or _check_fstype_conflicts(glob, match)),
+        ("target", match.target, _check_path),
+        ("source", match.source, lambda glob: _check_source(glob, match)),
+        ("unit", (subject.unit.glob,) if subject.unit else (), _check_unit),
+        ("exe", (subject.exe.glob,) if subject.exe else (), _check_exe),
+        ("comm", (subject.comm.glob,) if subject.comm else (), _check_comm),
     )
     for key, globs, check in checks:
         for index, glob in enumerate(globs):
-            found = _regular_expression(glob, key) or check(glob)
+            found = _check_regex(glob, key) or check(glob)
             path = ("subject", key) if hasattr(subject, key) else (key, index)
             is_ascii = key in ("fstype", "unit") or (key == "device" and not glob.startswith(_ANY_SCRIPT))
-            if odd := pasted.first(glob) if is_ascii else pasted.stray(glob):
-                said = f'{key} "{glob}" {"can" if is_ascii else "may"} never match: it has {pasted.named(odd)}'
-                yield path, (said, pasted.remedy(odd).capitalize())
+            if odd := pasted.find_first(glob) if is_ascii else pasted.find_stray(glob):
+                character = pasted.describe_character(odd)
+                description = f'{key} "{glob}" {"can" if is_ascii else "may"} never match: it has {character}'
+                yield path, (description, pasted.remedy(odd).capitalize())
             elif found:
                 yield path, (f'{key} "{glob}" can never match: {found[0]}', found[1])
-    for index, each in enumerate(map(spellings.meaning, match.device)):
+    for index, each in enumerate(map(spellings.interpret_mask, match.device)):
         if each.problem and not each.perhaps:
             yield ("device", index), (each.problem, each.remedy)
 
 
-def _regular_expression(glob: str, key: str) -> Finding | None:
+def _check_regex(glob: str, key: str) -> MaskProblem | None:
     # Shares of Windows are written with backslashes. Hidden ones end in $, and so do their mount points.
     ends = glob.endswith("$") and key not in ("source", "target")
     escapes = key != "source" and re.search(r"\\[dw.]", glob)
@@ -86,39 +89,39 @@ def _regular_expression(glob: str, key: str) -> Finding | None:
     return None
 
 
-def _device(glob: str) -> Finding | None:
-    meaning = spellings.meaning(glob)
+def _check_device(glob: str) -> MaskProblem | None:
+    meaning = spellings.interpret_mask(glob)
     if meaning.problem:
         return None  # it has a warning of its own
-    found = [_device_name(name) for name in meaning.surely]  # as it is written, then what that stands for
+    found = [_check_device_name(name) for name in meaning.surely]  # as it is written, then what that stands for
     return found[-1] if all(found) else None
 
 
-def _device_name(glob: str) -> Finding | None:
+def _check_device_name(glob: str) -> MaskProblem | None:
     name = without_brackets(glob)
     first, *others = re.split(_BETWEEN, name)
     if others and (not first or first.endswith(":")):
         return "it has a blank or a comma before the name", "Remove that"
     if others and (not name.startswith(_FREE_TEXT) or any(each.startswith(spellings.KINDS) for each in others)):
         return _LIST
-    if name.startswith("/") and _is_untidy(name):
+    if name.startswith("/") and _is_unnormalized(name):
         return _UNTIDY
     if re.fullmatch(r"(?:vg|lv|dm|serial|partuuid|partlabel):|(?:lv|dm):/.*|lv:.*/|vg:.*/.*", name):
         return "no name follows its prefix", 'Write "vg:GROUP", "lv:GROUP/VOLUME" or "dm:MAP"'
     if name != name.lower() and re.fullmatch(r"(?i)partuuid:.*|/dev/(?:sd|vd|xvd|nvme|dm-)[^/]*", name):
         return "such names are in lower case", f'Write "{glob.lower()}"'
     if wwn := re.fullmatch(r"wwn-(?!0x)[^*?]{2}.*|wwn-0x([^/-]*).*", name):
-        return _wwn(wwn[1])
-    return None if spellings.has_a_name_like(glob) else ("no name of a device begins so", _NAME_IT)
+        return _check_wwn(wwn[1])
+    return None if spellings.can_match_a_name(glob) else ("no name of a device begins so", _NAME_IT)
 
 
-def _wwn(digits: str | None) -> Finding | None:
+def _check_wwn(digits: str | None) -> MaskProblem | None:
     if digits is None or not re.fullmatch(r"[0-9a-f*?]+", digits):
         return 'a WWN is "wwn-0x" and hexadecimal digits', "Copy it from lsblk -o NAME,WWN"
     return None
 
 
-def _fstype(glob: str) -> Finding | None:
+def _check_fstype(glob: str) -> MaskProblem | None:
     name = without_brackets(glob).partition(".")[0]  # a program of FUSE chooses what follows the dot
     if re.search(_BETWEEN, name):
         return _LIST
@@ -127,7 +130,7 @@ def _fstype(glob: str) -> Finding | None:
     return ("types are in lower case", f'Write "{glob.lower()}"') if name != name.lower() else None
 
 
-def _fstype_beside(glob: str, match: Match) -> Finding | None:
+def _check_fstype_conflicts(glob: str, match: Match) -> MaskProblem | None:
     if match.transport and glob in NO_DEVICE:
         return "that type lies on no device, and the rule names a transport", "Make a rule without transport for it"
     if match.device and glob in NO_DEVICE:
@@ -137,31 +140,31 @@ def _fstype_beside(glob: str, match: Match) -> Finding | None:
     return None
 
 
-def _path(glob: str) -> Finding | None:
+def _check_path(glob: str) -> MaskProblem | None:
     if re.search(r"[\s,;|:]/", without_brackets(glob)):
         return _LIST
-    return _escaped(glob) or (_UNTIDY if _is_untidy(glob) else None)
+    return _check_fstab_escape(glob) or (_UNTIDY if _is_unnormalized(glob) else None)
 
 
-def _escaped(glob: str) -> Finding | None:
+def _check_fstab_escape(glob: str) -> MaskProblem | None:
     return (r"only fstab writes a space as \040", "Write the space itself") if r"\040" in glob else None
 
 
-def _is_untidy(path: str) -> bool:
+def _is_unnormalized(path: str) -> bool:
     return re.search(r"//|/\.\.?(/|$)|./$", path) is not None
 
 
-def _source(glob: str, match: Match) -> Finding | None:
+def _check_source(glob: str, match: Match) -> MaskProblem | None:
     if not match.fstype and re.match(r"/dev/|(?:PART)?(?:UUID|LABEL)=|wwn-0x|vg:[^/]|lv:[^/]", glob):
         return "source is for types without a device", "Use device instead of source"
     if re.match(r"(?:nfs4?|smb|cifs)://", glob):
         return "a source is not a URL", 'Write "server:/export" or "//server/share"'
     if sum(":/" in each or each.startswith("//") for each in re.split(_BETWEEN, glob)) > 1:
         return _LIST
-    return _escaped(glob)
+    return _check_fstab_escape(glob)
 
 
-def _unit(glob: str) -> Finding | None:
+def _check_unit(glob: str) -> MaskProblem | None:
     name = without_brackets(glob)
     stem, dot, suffix = name.rpartition(".")
     if re.search(_BETWEEN, name):
@@ -173,18 +176,18 @@ def _unit(glob: str) -> Finding | None:
     return None
 
 
-def _exe(glob: str) -> Finding | None:
+def _check_exe(glob: str) -> MaskProblem | None:
     if re.search(r"\s--?\w", glob):
         return "exe is the program without its arguments", "Remove them"
     # Only these links are looked at: any other path may lie on a server that hangs.
     if (top := re.match(r"/(?:s?bin|lib|lib64)(?=/)", glob)) and Path(top[0]).is_symlink():
         real = f"{Path(top[0]).resolve()}{glob[top.end() :]}"
         return f"{top[0]} is a link on this node, and the kernel reports the real path", f'Write "{real}"'
-    found = _path(glob)
+    found = _check_path(glob)
     return _RULES if found is _LIST else found
 
 
-def _comm(glob: str) -> Finding | None:
+def _check_comm(glob: str) -> MaskProblem | None:
     if glob.startswith("/"):
         return "comm is a name, not a path", "Use exe instead"
     return _RULES if re.search(r"[,;|]", without_brackets(glob)) else None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What people write for a device in a rule, as masks for the names that devices have here.
+"""Translate the spellings of a device in a rule into masks for the names that devices have here.
 
 Each program writes the name of one LUN in its own way: lsblk ``0x5000c500a``, multipath ``35000c500a``, udev
 ``wwn-0x5000c500a``, ESXi ``naa.5000c500a``, a storage array ``50:00:C5:00:A...``. A form with one meaning means that
@@ -9,8 +9,8 @@ rule decides, so such a mask protects, and never lets anybody past another rule.
 The mask as it is written always counts too, so no mask means less than it says.
 
 Sources of the forms: ``rules.d/60-persistent-storage.rules`` and ``scsi_id`` of systemd (the digit before a SCSI
-identifier is its type in page 83h), ``misc-utils/lsblk-properties.c`` of util-linux, ``libmultipath/devmapper.c``.
-A link of DRBD leaves out the number of a resource's only volume (``udev-always-use-vnr`` in drbd.conf(5)).
+identifier is its type in page 83h), ``misc-utils/lsblk-properties.c`` of util-linux, ``libmultipath/devmapper.c``. A
+link of DRBD leaves out the number of a resource's only volume (``udev-always-use-vnr`` in drbd.conf(5)).
 """
 
 from __future__ import annotations
@@ -59,11 +59,11 @@ _UUID = re.compile(r"[0-9A-Fa-f]{8}(?:-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}")
 _OTHER_LINKS = ("lvm-pv-uuid-", "dm-uuid-", "md-uuid-", "md-name-")  # in /dev/disk/by-id, for what lies on a disk
 
 
-_REMEMBERED = 1 << 15  # masks: more than a policy has, for each is looked up several times while it is read and checked
+_CACHE_SIZE = 1 << 15  # masks: more than a policy has, for each is looked up several times while it is read and checked
 
 
-class Meaning(NamedTuple):
-    """What a mask stands for, as masks for the names of devices."""
+class MaskMeaning(NamedTuple):
+    """The meaning of a mask, as masks for the names of devices."""
 
     surely: tuple[str, ...]
     perhaps: tuple[str, ...] = ()
@@ -71,35 +71,38 @@ class Meaning(NamedTuple):
     remedy: str = ""
 
 
-@lru_cache(maxsize=_REMEMBERED)
-def meaning(mask: str) -> Meaning:
-    """What a device mask of a rule stands for."""
+@lru_cache(maxsize=_CACHE_SIZE)
+def interpret_mask(mask: str) -> MaskMeaning:
+    """Return the meaning of a rule's device mask."""
     text = re.sub(r"^(/dev/disk/by-id/|[Ii][Dd]=)", "", mask)
-    found = _lun(text) or _mapped(text)
+    found = _lun_names(text) or _mapped_names(text)
     if found:
-        return Meaning(tuple(dict.fromkeys((mask, *found))))
-    return _unclear(mask, text)
+        return MaskMeaning(tuple(dict.fromkeys((mask, *found))))
+    return _interpret_ambiguous(mask, text)
 
 
-@lru_cache(maxsize=_REMEMBERED)
-def masks(written: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """What a rule's masks surely and perhaps match."""
-    meanings = [meaning(mask) for mask in written]
+@lru_cache(maxsize=_CACHE_SIZE)
+def expand_masks(written: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Expand a rule's masks into those that surely match and those that perhaps match."""
+    meanings = [interpret_mask(mask) for mask in written]
     return tuple(m for each in meanings for m in each.surely), tuple(m for each in meanings for m in each.perhaps)
 
 
-def of_luns(mask: str) -> tuple[str, ...]:
-    """What a mask stands for where it can only mean LUNs. There, the name of a map counts if it is a WWID."""
-    surely, perhaps = masks((mask,))
+def lun_masks_of(mask: str) -> tuple[str, ...]:
+    """Expand a mask that can only mean LUNs. There, the name of a map counts if it is a WWID."""
+    surely, perhaps = expand_masks((mask,))
     maps = (found[1] for name in (*surely, *perhaps) if (found := re.fullmatch(r"(?:dm:|/dev/mapper/)(.+)", name)))
-    wwids = (lun for name in maps for lun in _wwid(name))
+    wwids = (lun for name in maps for lun in _wwid_names(name))
     return tuple(dict.fromkeys((*surely, *(name for name in perhaps if name.startswith(LUNS)), *wwids)))
 
 
-def around(mask: str) -> tuple[str, ...]:
-    """Names that everything has which ``mask`` can match: a volume has the name of its group, a partition its LUN's."""
+def implied_names(mask: str) -> tuple[str, ...]:
+    """Return names that every device has which ``mask`` can match.
+
+    A volume has the name of its group, a partition that of its LUN.
+    """
     found: list[str] = []
-    for name in meaning(mask).surely:
+    for name in interpret_mask(mask).surely:
         text = name
         if mapped := re.fullmatch(r"(?:dm:|/dev/mapper/)(.+)", text):
             group, dash, volume = mapped[1].replace("--", "\0").partition("-")
@@ -114,24 +117,26 @@ def around(mask: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def _lun(text: str) -> tuple[str, ...]:
-    """The names of a LUN or of one of its partitions, if ``text`` is one in any program's spelling."""
+def _lun_names(text: str) -> tuple[str, ...]:
+    """Return the names of a LUN or a partition, if ``text`` is one in any program's spelling."""
     part = re.fullmatch(r"dm-uuid-(?:part([0-9]+)-)?mpath-(.+)", text)
     if part:
-        names = _typed(part[2][0], part[2][1:]) or _identifier(part[2])
+        names = _scsi_id_names(part[2][0], part[2][1:]) or _identifier_names(part[2])
         return tuple(name + (f"-part{part[1]}" if part[1] else "") for name in names)
     tail = _TAIL.search(text)
     end = tail.start() if tail else len(text)
-    return tuple(name + text[end:] for name in _identifier(text[:end]))
+    return tuple(name + text[end:] for name in _identifier_names(text[:end]))
 
 
-def _wwid(text: str) -> tuple[str, ...]:
-    """The names of a LUN, if ``text`` may be what multipath calls it."""
-    return (_typed(text[0], text[1:]) if text[0] in "23" else _identifier(f"scsi-{text}")) or _identifier(text)
+def _wwid_names(text: str) -> tuple[str, ...]:
+    """Return the names of a LUN, if ``text`` may be its multipath WWID."""
+    return (
+        _scsi_id_names(text[0], text[1:]) if text[0] in "23" else _identifier_names(f"scsi-{text}")
+    ) or _identifier_names(text)
 
 
-def _identifier(text: str) -> tuple[str, ...]:
-    """The names that a LUN with this identifier can have here."""
+def _identifier_names(text: str) -> tuple[str, ...]:
+    """Return the names that a LUN with this identifier can have here."""
     if found := re.fullmatch(rf"\[?(?:(?:wwn|naa)[-.:=]?)?0x({_HEX}?)\]?", text, re.IGNORECASE):
         return (f"wwn-0x{found[1].lower()}",)
     if found := re.fullmatch(rf"(?:wwn|naa)[-.:=]([2356]{_HEX}|[2356])", text, re.IGNORECASE):
@@ -143,18 +148,18 @@ def _identifier(text: str) -> tuple[str, ...]:
     if found := re.fullmatch(r"(?:wwn-|nvme-)?nvme\.(.+)", text):
         return (f"nvme-{found[1]}",)
     if found := re.fullmatch(r"scsi-([0-9S])([^*?\[]{3}.*)", text):
-        return _typed(found[1], found[2])
+        return _scsi_id_names(found[1], found[2])
     if found := re.fullmatch(r"t10\.(.+)", text):
         return ("scsi-" + re.sub(r"[ _]+", "_", found[1]),)
     if found := re.fullmatch(r"(ata|mmc)-(.+)", text):
         return (("scsi-ATA_" if found[1] == "ata" else "disk-") + found[2],)
     if found := re.fullmatch(r"/dev/drbd/by-res/([^/]+)(?:/([0-9*?]+))?", text):
         return (f"drbd-{found[1]}_{found[2] or 0}",)
-    return _number(text)
+    return _bare_wwn_names(text)
 
 
-def _typed(kind: str, value: str) -> tuple[str, ...]:
-    """A SCSI identifier after its type, as scsi_id and multipath write it."""
+def _scsi_id_names(kind: str, value: str) -> tuple[str, ...]:
+    """Return the names for a SCSI identifier after its type, as scsi_id and multipath write it."""
     if kind == "3" and re.fullmatch(rf"[2356]{_HEX}", value):
         return (f"wwn-0x{value.lower()}",)
     if kind == "2" and re.fullmatch(_HEX, value):
@@ -162,8 +167,11 @@ def _typed(kind: str, value: str) -> tuple[str, ...]:
     return (f"scsi-{value}",) if kind in "018S" else ()
 
 
-def _number(text: str) -> tuple[str, ...]:
-    """A WWN as a bare number: with colons or dashes as storage arrays print it, or with multipath's 3 before it."""
+def _bare_wwn_names(text: str) -> tuple[str, ...]:
+    """Return the names for a WWN that is written as a bare number.
+
+    It may have colons or dashes, as storage arrays print it, or multipath's 3 before it.
+    """
     grouped = bool(_PAIRS.fullmatch(text) or _FOURS.fullmatch(text))
     text = re.sub(r"[:-]", "", text).lower() if grouped else text.lower()
     if not re.fullmatch(_HEX, text):
@@ -178,12 +186,12 @@ def _number(text: str) -> tuple[str, ...]:
         if len(text) - typed not in (16, 24, 32):
             return ()
     if typed:
-        return _typed(text[0], text[1:]) if text[0] in "23" else ()
+        return _scsi_id_names(text[0], text[1:]) if text[0] in "23" else ()
     return (f"wwn-0x{text}", f"eui-{text}") if text[0] in "2356" else (f"eui-{text}",)
 
 
-def _mapped(text: str) -> tuple[str, ...]:
-    """The names of a map, volume group or volume, if ``text`` can be nothing else."""
+def _mapped_names(text: str) -> tuple[str, ...]:
+    """Return the names of a map, volume group or volume, if ``text`` can be nothing else."""
     if found := re.fullmatch(r"(vg|lv|dm|serial|partuuid|partlabel):(.+)", text, re.IGNORECASE):
         kind, name = found[1].lower(), found[2]
         if kind == "vg" and "/" in name:
@@ -194,13 +202,13 @@ def _mapped(text: str) -> tuple[str, ...]:
     if re.fullmatch(r"mpath(?:[a-z*?]|\[[^\]]+\])+(?:(?:-part|p)?[0-9*?]+)?", text):
         return (f"dm:{text}",)
     group, slash, volume = text.partition("/")
-    if slash and _WORD.fullmatch(group) and re.fullmatch(r"[^/:=]+", volume) and not has_a_name_like(text):
+    if slash and _WORD.fullmatch(group) and re.fullmatch(r"[^/:=]+", volume) and not can_match_a_name(text):
         return (f"lv:{text}",)
     return ()
 
 
-def has_a_name_like(mask: str) -> bool:
-    """True if a device can have a name that ``mask`` matches as it is written."""
+def can_match_a_name(mask: str) -> bool:
+    """Return True if a device can have a name that ``mask`` matches as it is written."""
     wild = WILDCARD.search(mask)
     if not wild:
         return mask.startswith(KINDS) or _KERNEL_NAME.fullmatch(mask) is not None
@@ -208,28 +216,28 @@ def has_a_name_like(mask: str) -> bool:
     return any(kind.startswith(head) or head.startswith(kind) for kind in (*KINDS, *_LETTERED, *_NUMBERED))
 
 
-def _unclear(mask: str, text: str) -> Meaning:
-    """A mask with several meanings, or with none."""
+def _interpret_ambiguous(mask: str, text: str) -> MaskMeaning:
+    """Interpret a mask with several meanings, or with none."""
     if found := re.fullmatch(r"[Ll][Vv]:(.+)", text):
         name = found[1]
         what = f'"{mask}" does not say in which volume group'
-        return Meaning(
+        return MaskMeaning(
             (mask,), (f"lv:*/{name}", f"dm:{name}"), what, f'Write "lv:GROUP/{name}", or "vg:{name}" for a group'
         )
     if found := re.fullmatch(r"(PARTUUID|PARTLABEL|SERIAL)=(.+)", text):
         right = f"{found[1].lower()}:{found[2]}"
-        return Meaning((mask,), (right,), f'"{mask}" is not a device name', f'Write "{right}"')
+        return MaskMeaning((mask,), (right,), f'"{mask}" is not a device name', f'Write "{right}"')
     if re.fullmatch(r"(?:UUID|LABEL)=.*", text):
         remedy = 'Name the LUN, as in "wwn-0x5000c500*", or the group, as in "vg:data"'
-        return Meaning((mask,), (), f'"{mask}" names what is on a device, and matches nothing', remedy)
+        return MaskMeaning((mask,), (), f'"{mask}" names what is on a device, and matches nothing', remedy)
     if re.fullmatch(r"\[?[0-9]+(?::[0-9]+){1,3}\]?", text):
         what = f'"{mask}" is a number that may be another disk after the next boot, and matches nothing'
-        return Meaning((mask,), (), what, 'Name the LUN, as in "wwn-0x5000c500*"')
+        return MaskMeaning((mask,), (), what, 'Name the LUN, as in "wwn-0x5000c500*"')
     if found := re.fullmatch(r"nvme-.+_([^_*?\[\]]{5,})(?:_[0-9]{1,3})?", text):
         right = f"serial:{found[1]}"
-        return Meaning((mask,), (right,), f'"{mask}" may name several namespaces', f'Write "{right}", or the WWN')
-    if not _WORD.fullmatch(text) or has_a_name_like(text):
-        return Meaning((mask,))
+        return MaskMeaning((mask,), (right,), f'"{mask}" may name several namespaces', f'Write "{right}", or the WWN')
+    if not _WORD.fullmatch(text) or can_match_a_name(text):
+        return MaskMeaning((mask,))
     may_be = [f"vg:{text}", f"dm:{text}", f"lv:*/{text}", f"serial:{text}"]
     what = f'"{mask}" may be a volume group, a volume, a map or a serial number'
     remedy = f'Write "vg:{text}", "lv:GROUP/{text}", "/dev/mapper/{text}" or "serial:{text}"'
@@ -242,4 +250,4 @@ def _unclear(mask: str, text: str) -> Meaning:
     if text.startswith(_OTHER_LINKS):
         what = f'"{mask}" is a link that does not name a LUN'
         remedy = f'Run "enforcer policy which /dev/disk/by-id/{text}": it shows the names of the disk'
-    return Meaning((mask,), tuple(may_be), what, remedy)
+    return MaskMeaning((mask,), tuple(may_be), what, remedy)

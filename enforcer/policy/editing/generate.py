@@ -25,11 +25,11 @@ TRIAL_HEAD = f"""\
 
 {LENIENT_DEFAULTS}"""
 _NEW_HEAD = '\n# Rules, by "enforcer policy generate --new".'  # the file before it may lack its last line end
-_NOTES = 12  # lines before one rule
+_MAX_NOTES = 12  # lines before one rule
 
 
 @dataclass(slots=True)
-class Group:
+class RuleGroup:
     """Disks that get one rule: a LUN, or all LUNs of a volume group, an array or a pool."""
 
     name: str
@@ -39,39 +39,42 @@ class Group:
     mode: RuleMode = RuleMode.AUDIT
 
 
-def text(
-    groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str] = (), taken: Iterable[str] = ()
+def policy_text(
+    groups: Iterable[RuleGroup], left_out: Iterable[str], warnings: Iterable[str] = (), taken: Iterable[str] = ()
 ) -> str:
-    """Write a policy that only records.
+    """Return the text of a policy that only records.
 
-    ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings. ``taken``: ids in use.
+    ``left_out`` has a sentence for each thing that got no rule, ``warnings`` the general warnings, and ``taken`` the
+    ids in use.
     """
     rules = _rules(groups, set(taken))
     lines = [TRIAL_HEAD, *rules]
     if not rules:
         lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
-    lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))
+    lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(warnings))
     lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
     return "\n".join(lines).rstrip("\n") + "\n"
 
 
-def exemptions_text(exemptions: Iterable[Group], taken: Iterable[str]) -> str:
+def exemptions_text(exemptions: Iterable[RuleGroup], taken: Iterable[str]) -> str:
     """Write a file of these rules alone. Empty without any."""
     return "\n".join(_rules(exemptions, set(taken)))
 
 
-def more_rules(groups: Iterable[Group], taken: Iterable[str]) -> str:
-    """Rules to append to a policy whose ids are ``taken``. Empty without a group."""
+def more_rules_text(groups: Iterable[RuleGroup], taken: Iterable[str]) -> str:
+    """Return rules to append to a policy whose ids are ``taken``. Empty without a group."""
     rules = _rules(groups, set(taken))
     return "\n".join([_NEW_HEAD, *rules]) if rules else ""
 
 
-def _rules(groups: Iterable[Group], taken: set[str]) -> list[str]:
+def _rules(groups: Iterable[RuleGroup], taken: set[str]) -> list[str]:
     lines: list[str] = []
     for group in groups:
         notes = list(dict.fromkeys(group.notes))
         lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(group.warnings))
-        lines += _comments([*notes[:_NOTES], *([f"and {len(notes) - _NOTES} more"] if notes[_NOTES:] else [])])
+        lines += _comments(
+            [*notes[:_MAX_NOTES], *([f"and {len(notes) - _MAX_NOTES} more"] if notes[_MAX_NOTES:] else [])]
+        )
         masks = json.dumps(sorted(group.masks))
         lines += ["[[rule]]", f'id    = "{_free_id(group.name, taken)}"', f'mode  = "{group.mode}"']
         lines += [f"on    = {json.dumps(RULE_USES)}", f"match = {{ device = {masks} }}", ""]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds what ``policy generate`` has written in policy files, and rewrites it for a node that enforces.
+"""Find the output of ``policy generate`` in policy files, and rewrite it for enforcement.
 
 Generated rules differ between nodes: their ids come from mount points, and a node groups only the LUNs whose stack it
 runs. One rule for all shared LUNs depends on neither. It also fits each volume, array or pool that spans several of
@@ -21,24 +21,24 @@ from enforcer.policy.editing.generate import LEASE_KEY, LENIENT_DEFAULTS
 from enforcer.policy.rules import RULE_USES
 from enforcer.util.escape import for_terminal
 
-JOINED = "shared-disks"  # the id of the one rule
+JOINED_RULE_ID = "shared-disks"  # the id of the one rule
 # Released versions begin their files so too. Only what follows this comment counts as generated.
 _MARK = re.compile(r'\s*#\s*(?:A first policy|Rules), by "enforcer policy generate')
 _ADVICE = re.compile(r"\s*#\s*After some days, ")
 _JOINED_HEAD = '# Rules, by "enforcer policy generate", joined by "enforcer policy promote --all".'
 
 
-def _bare(line: str) -> str:
+def _normalized(line: str) -> str:
     """Remove what editors and formatters change: blanks and quotes."""
     return re.sub(r"""[\s"']""", "", line)
 
 
-_TABLE_COMMENT, _TABLE_HEADER, *_TABLE_KEYS = map(_bare, LENIENT_DEFAULTS.splitlines())
+_TABLE_COMMENT, _TABLE_HEADER, *_TABLE_KEYS = map(_normalized, LENIENT_DEFAULTS.splitlines())
 
 
 @dataclass(frozen=True, slots=True)
 class GeneratedRule:
-    """A rule that says no more than ``policy generate`` writes. It leases whole LUNs and volume groups."""
+    """A rule with no more than ``policy generate`` writes. It leases whole LUNs and volume groups."""
 
     id: str
     luns: tuple[str, ...]
@@ -47,7 +47,7 @@ class GeneratedRule:
 
 
 class PolicyFile:
-    """The text of one valid policy file, and changes to it that keep its comments, line ends and indentation."""
+    """An editor for one valid policy file that keeps its comments, line ends and indentation."""
 
     def __init__(self, name: str, content: bytes) -> None:
         self._document = parse_bytes(content, name)
@@ -64,7 +64,7 @@ class PolicyFile:
         self.has_defaults = bool(self._defaults)
 
     def content(self) -> bytes:
-        """The file with all changes."""
+        """Return the file with all changes."""
         ends = re.findall(r"\r?\n", self._text) or ["\n"]
         text = self._byte_order_mark + "".join(
             new + ends[min(at, len(ends) - 1)]
@@ -73,10 +73,13 @@ class PolicyFile:
         )
         return (text if self._text.endswith("\n") else text.rstrip("\r\n")).encode()
 
-    def end_defaults(self) -> None:
-        """Replace the generated lines of [defaults] by the default that leases. Added or changed keys stay."""
+    def replace_defaults(self) -> None:
+        """Replace the generated lines of [defaults] by the default that leases.
+
+        Added or changed keys stay.
+        """
         self._changed |= {at: [] for at in self._defaults}
-        for at in (at for at in self._defaults if _bare(self._lines[at]) == _TABLE_KEYS[0]):
+        for at in (at for at in self._defaults if _normalized(self._lines[at]) == _TABLE_KEYS[0]):
             self._changed[at] = [self._indent(at) + LEASE_KEY]
             self._changed.pop(self._document.line(("defaults",)) - 1, None)
 
@@ -86,7 +89,7 @@ class PolicyFile:
         self._replace(rule, [f"{self._indent(rule.lines[0])}# {for_terminal(names, MAX_BYTES)}: {why}"])
 
     def put_joined(self, name: str, luns: Collection[str], behind: GeneratedRule | None) -> None:
-        """Write the one rule behind a rule that has been retired, in the place of its earlier self, or at the end."""
+        """Write the joined rule: after a retired rule, in place of its earlier version, or at the end."""
         if behind and behind.id == name and {*behind.luns, *behind.groups} == {*luns} and self._enforces(name):
             return
         outer, inner = map(self._indent, behind.lines[:2]) if behind else ("", "")
@@ -122,7 +125,7 @@ class PolicyFile:
         for index, table in enumerate(tables):
             first = self._document.line(("rule", index)) - 1
             names = _names(table)
-            if names and first > (self._mark or 0) and _bare(self._lines[first]).startswith("[[rule]]"):
+            if names and first > (self._mark or 0) and _normalized(self._lines[first]).startswith("[[rule]]"):
                 groups = tuple(name for name in names if name.startswith("vg:"))
                 luns = tuple(name for name in names if name not in groups)
                 yield GeneratedRule(table["id"], luns, groups, range(first, self._end(index, first)))
@@ -139,11 +142,11 @@ class PolicyFile:
         table: Any = self._document.data.get("defaults", {})
         header = self._document.line(("defaults",)) - 1
         lines = (self._document.line(("defaults", key)) - 1 for key in table)
-        keys = [at for at in lines if _bare(self._lines[at]) in _TABLE_KEYS]
+        keys = [at for at in lines if _normalized(self._lines[at]) in _TABLE_KEYS]
         if not keys:
             return []
-        comment = [at for at in range(header) if _bare(self._lines[at]) == _TABLE_COMMENT]
-        is_empty = len(keys) == len(table) and _bare(self._lines[header]) == _TABLE_HEADER
+        comment = [at for at in range(header) if _normalized(self._lines[at]) == _TABLE_COMMENT]
+        is_empty = len(keys) == len(table) and _normalized(self._lines[header]) == _TABLE_HEADER
         return [*comment, *keys, *([header] if is_empty else [])]
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Changes the mode of rules from audit to enforce in their file, and nothing else: not a comment, not a line end."""
+"""Change the mode of rules from audit to enforce in their file, keeping comments and line ends."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from enforcer.util.errors import EnforcerError
 _AUDIT = re.compile(rb"""(?<=["'])audit(?=["'])""")
 
 
-def promoted(content: bytes, rule: Rule) -> bytes:
-    """The content of the rule's file with the new mode. Raises EnforcerError.
+def promoted_content(content: bytes, rule: Rule) -> bytes:
+    """Return the content of the rule's file with the new mode. Raises EnforcerError.
 
     A word is the right one if the file reads as wanted once it is replaced. So every form of TOML works.
     """
@@ -35,8 +35,11 @@ def promoted(content: bytes, rule: Rule) -> bytes:
     raise EnforcerError(f"{rule.file}:{rule.line}: the mode is not found there", hint='write mode = "enforce" by hand')
 
 
-def all_promoted(content: bytes, rules: Sequence[Rule]) -> bytes:
-    """The same for many rules of one file. It reads the file only twice if each mode has a line of its own."""
+def all_promoted_content(content: bytes, rules: Sequence[Rule]) -> bytes:
+    """Return a file's content with the new mode for many rules.
+
+    It parses the file only twice if each mode has a line of its own.
+    """
     if not rules:
         return content
     document = parse_bytes(content, rules[0].file)
@@ -49,12 +52,16 @@ def all_promoted(content: bytes, rules: Sequence[Rule]) -> bytes:
             at = document.line(("rule", index, "mode")) - 1
             lines[at] = _AUDIT.sub(b"enforce", lines[at], count=1)
     changed = b"\n".join(lines)
-    return changed if parse_bytes(changed, document.file).data == document.data else reduce(promoted, rules, content)
+    return (
+        changed
+        if parse_bytes(changed, document.file).data == document.data
+        else reduce(promoted_content, rules, content)
+    )
 
 
 def promote(rule: Rule) -> None:
     """Change the rule's file. Raises EnforcerError, OSError."""
-    replace_file(rule.file, promoted(Path(rule.file).read_bytes(), rule))
+    replace_file(rule.file, promoted_content(Path(rule.file).read_bytes(), rule))
 
 
 def replace_file(name: str, content: bytes) -> None:

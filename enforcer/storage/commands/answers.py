@@ -10,7 +10,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 
-class Outcome(Enum):
+class CommandOutcome(Enum):
     """The next step for the sender of a command."""
 
     DONE = auto()
@@ -36,18 +36,22 @@ class NvmeAnswer(NamedTuple):
 
 
 class Cancelled:
-    """The driver has stopped waiting for the answer, as when a connection drops. The command may have been executed."""
+    """The driver has stopped waiting for the answer, as when a connection drops.
+
+    The command may have been executed.
+    """
 
 
-Answer = ScsiAnswer | NvmeAnswer | Cancelled
+CommandAnswer = ScsiAnswer | NvmeAnswer | Cancelled
 
 
-class Meaning(NamedTuple):
-    """An outcome, and a clause for people."""
+class AnswerMeaning(NamedTuple):
+    """An outcome, and a clause that describes it."""
 
-    outcome: Outcome
-    says: str = ""
-    at_once: bool = False  # the cause has passed with this answer, so a few immediate tries come before the outcome
+    outcome: CommandOutcome
+    message: str = ""
+    # The cause has passed with this answer, so a few immediate tries come before the outcome.
+    retry_at_once: bool = False
     in_transition: bool = False
     link_down: bool = False  # the path does not reach the LUN, so its registration may be gone when it returns
 
@@ -72,85 +76,98 @@ _ANA_STATES = {0x301: "has lost the namespace", 0x302: "is inaccessible"}
 _ANA_TRANSITION = 0x303
 _PATH_ERROR = 0x3  # a type of status codes
 
-_TRANSITION = Meaning(Outcome.TRY_AGAIN, "its port is in transition between two controllers", in_transition=True)
-_NOT_READY_YET = Meaning(Outcome.TRY_AGAIN, "the storage is not ready")
+_TRANSITION = AnswerMeaning(
+    CommandOutcome.TRY_AGAIN, "its port is in transition between two controllers", in_transition=True
+)
+_NOT_READY_YET = AnswerMeaning(CommandOutcome.TRY_AGAIN, "the storage is not ready")
 
 
-def classify(answer: Answer, *, repeatable: bool) -> Meaning:
-    """Tell what an answer means.
+def classify(answer: CommandAnswer, *, repeatable: bool) -> AnswerMeaning:
+    """Classify the answer to a command.
 
     ``repeatable``: the command does no harm if it is executed twice. Any other command, such as a preemption, is only
     tried again if the answer proves that it was not executed.
     """
     if isinstance(answer, Cancelled):
-        outcome = Outcome.TRY_ANOTHER_PATH if repeatable else Outcome.FAILED
-        return Meaning(outcome, "the command was interrupted, and its answer is lost")
-    return _of_scsi(answer, repeatable) if isinstance(answer, ScsiAnswer) else _of_nvme(answer.status, repeatable)
+        outcome = CommandOutcome.TRY_ANOTHER_PATH if repeatable else CommandOutcome.FAILED
+        return AnswerMeaning(outcome, "the command was interrupted, and its answer is lost")
+    return (
+        _classify_scsi(answer, repeatable)
+        if isinstance(answer, ScsiAnswer)
+        else _classify_nvme(answer.status, repeatable)
+    )
 
 
 def sense_codes(sense: bytes) -> tuple[int, int]:
-    """Read the sense key, and ASC and ASCQ as one number, in fixed or descriptor format. Missing ones are 0."""
+    """Read the sense key, and ASC and ASCQ as one number, in fixed or descriptor format.
+
+    Missing ones are 0.
+    """
     if len(sense) < 3:
         return 0, 0
     key, code = (sense[1], sense[2:4]) if sense[0] & 0x7F in (0x72, 0x73) else (sense[2], sense[12:14])
     return key & 0xF, int.from_bytes(code.ljust(2, b"\0"), "big")
 
 
-def _of_scsi(answer: ScsiAnswer, repeatable: bool) -> Meaning:
+def _classify_scsi(answer: ScsiAnswer, repeatable: bool) -> AnswerMeaning:
     if answer.status == _GOOD and answer.host:
         if answer.host == _RECONNECTING and repeatable:
-            return Meaning(Outcome.TRY_AGAIN, link_down=True)
+            return AnswerMeaning(CommandOutcome.TRY_AGAIN, link_down=True)
         if answer.host in _LINK_DOWN and repeatable:
-            return Meaning(Outcome.TRY_ANOTHER_PATH, link_down=True)
-        says = f"the adapter answered with status {answer.host:#x}"
-        return Meaning(Outcome.FAILED, says, at_once=repeatable and answer.host in _INTERRUPTED)
+            return AnswerMeaning(CommandOutcome.TRY_ANOTHER_PATH, link_down=True)
+        message = f"the adapter answered with status {answer.host:#x}"
+        return AnswerMeaning(CommandOutcome.FAILED, message, retry_at_once=repeatable and answer.host in _INTERRUPTED)
     if answer.status == _GOOD:
-        return Meaning(Outcome.DONE)
+        return AnswerMeaning(CommandOutcome.DONE)
     if answer.status == _CONFLICT:
-        return Meaning(Outcome.CONFLICT, "a reservation refuses the command")
+        return AnswerMeaning(CommandOutcome.CONFLICT, "a reservation refuses the command")
     if answer.status in _BUSY:
-        return Meaning(Outcome.TRY_AGAIN, "the storage is busy")
+        return AnswerMeaning(CommandOutcome.TRY_AGAIN, "the storage is busy")
     if answer.status != _CHECK_CONDITION:
-        says = f"the storage answered with status {answer.status:#x}"
-        return Meaning(Outcome.FAILED, says, at_once=repeatable and answer.status == _TASK_ABORTED)
+        message = f"the storage answered with status {answer.status:#x}"
+        return AnswerMeaning(
+            CommandOutcome.FAILED, message, retry_at_once=repeatable and answer.status == _TASK_ABORTED
+        )
     key, code = sense_codes(answer.sense)
     sense = f"sense {key:x}/{code >> 8:02x}/{code & 0xFF:02x}"
-    says = f"the storage answered with {sense}"
+    message = f"the storage answered with {sense}"
     if key in (_NOT_READY, _UNIT_ATTENTION) and code == _IN_TRANSITION:
         return _TRANSITION
     deferred = answer.sense[:1] in (b"\x71", b"\xf1", b"\x73")  # the error of an earlier command, in this one's place
     if key == _UNIT_ATTENTION or deferred:
-        return Meaning(Outcome.TRY_AGAIN, says, at_once=True)
+        return AnswerMeaning(CommandOutcome.TRY_AGAIN, message, retry_at_once=True)
     if key == _RECOVERED:
-        return Meaning(Outcome.DONE)
+        return AnswerMeaning(CommandOutcome.DONE)
     if key == _ILLEGAL_REQUEST:
         if code == _NO_SUCH_LUN:
-            return Meaning(Outcome.TRY_ANOTHER_PATH, link_down=True)
-        return Meaning(Outcome.UNSUPPORTED, says)
+            return AnswerMeaning(CommandOutcome.TRY_ANOTHER_PATH, link_down=True)
+        return AnswerMeaning(CommandOutcome.UNSUPPORTED, message)
     if key == _NOT_READY and code in _SOON_READY:
         return _NOT_READY_YET
     if key == _NOT_READY and code in (*_PORT_STATES, *_PASSIVE):
-        return Meaning(Outcome.TRY_ANOTHER_PATH, f"its port {_PORT_STATES.get(code, 'is not ready')}")
+        return AnswerMeaning(CommandOutcome.TRY_ANOTHER_PATH, f"its port {_PORT_STATES.get(code, 'is not ready')}")
     if key == _ABORTED_COMMAND:  # QEMU aborts each command that its host forbids, so waiting would not end that
-        return Meaning(Outcome.FAILED, f"the storage or a hypervisor aborts the command ({sense})", at_once=repeatable)
-    return Meaning(Outcome.FAILED, says)
+        return AnswerMeaning(
+            CommandOutcome.FAILED, f"the storage or a hypervisor aborts the command ({sense})", retry_at_once=repeatable
+        )
+    return AnswerMeaning(CommandOutcome.FAILED, message)
 
 
-def _of_nvme(status: int, repeatable: bool) -> Meaning:
+def _classify_nvme(status: int, repeatable: bool) -> AnswerMeaning:
     code = status & 0x7FF
-    says = f"the storage answered with status {code:#x}"
+    message = f"the storage answered with status {code:#x}"
     if not code:
-        return Meaning(Outcome.DONE)
+        return AnswerMeaning(CommandOutcome.DONE)
     if code == _NVME_CONFLICT:
-        return Meaning(Outcome.CONFLICT, "a reservation refuses the command")
+        return AnswerMeaning(CommandOutcome.CONFLICT, "a reservation refuses the command")
     if code in _NVME_UNKNOWN:
-        return Meaning(Outcome.UNSUPPORTED, says)
+        return AnswerMeaning(CommandOutcome.UNSUPPORTED, message)
     if code == _ANA_TRANSITION:
         return _TRANSITION
     if code in _NVME_SOON_READY and not status & _DO_NOT_RETRY:
         return _NOT_READY_YET
     if code in _ANA_STATES:
-        return Meaning(Outcome.TRY_ANOTHER_PATH, f"its controller {_ANA_STATES[code]}")
+        return AnswerMeaning(CommandOutcome.TRY_ANOTHER_PATH, f"its controller {_ANA_STATES[code]}")
     if code >> 8 == _PATH_ERROR and repeatable:
-        return Meaning(Outcome.TRY_ANOTHER_PATH, says)
-    return Meaning(Outcome.FAILED, says)
+        return AnswerMeaning(CommandOutcome.TRY_ANOTHER_PATH, message)
+    return AnswerMeaning(CommandOutcome.FAILED, message)

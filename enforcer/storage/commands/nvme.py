@@ -46,7 +46,7 @@ class Passthrough(ctypes.Structure):
     ]
 
 
-class Host(NamedTuple):
+class NvmeRegistrant(NamedTuple):
     """One registrant."""
 
     key: int
@@ -54,27 +54,30 @@ class Host(NamedTuple):
     identifier: bytes
 
 
-class Status(NamedTuple):
+class NvmeReservationStatus(NamedTuple):
     """A reservation report. ``type``: SCSI's number, 0 without a reservation."""
 
     type: int
     persists: bool
-    hosts: tuple[Host, ...]
+    hosts: tuple[NvmeRegistrant, ...]
 
 
-class Namespace:
+class NvmeNamespace:
     """An open namespace. All methods raise OSError."""
 
     def __init__(self, disk: OpenDisk, number: int) -> None:
         self._disk, self._number = disk, number
 
     def send(self, opcode: int, cdw10: int, data: bytes, *, repeatable: bool) -> int:
-        """Send an I/O command with data. Returns 0, or the status of a conflict. ENOTSUP if it is not known."""
+        """Send an I/O command with data.
+
+        Returns 0, or the status of a conflict. Raises ENOTSUP if the command is not known.
+        """
         done = self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data, repeatable=repeatable)
         return _CONFLICT if done is None else 0
 
-    def status(self) -> Status | None:
-        """None if the namespace knows no reservations."""
+    def status(self) -> NvmeReservationStatus | None:
+        """Read the reservation report; None if the namespace does not support reservations."""
         for extended in (True, False):  # a controller with identifiers of 64 bits refuses the extended form
             with contextlib.suppress(sending.Unsupported):
                 data = self._report(_PAGE, extended)
@@ -84,16 +87,16 @@ class Namespace:
         return None
 
     def capabilities(self) -> int:
-        """The field RESCAP of Identify Namespace."""
+        """Read the field RESCAP of Identify Namespace."""
         return self._read(IOCTL_ADMIN, IDENTIFY, self._number, (0, 0), _PAGE)[31]
 
     def formats_all(self, cdw10: int) -> bool:
-        """Tell whether the controller applies such a format to all namespaces, whichever one it names."""
+        """Return True if the controller applies such a format to all namespaces, whichever it names."""
         scope = self._read(IOCTL_ADMIN, IDENTIFY, 0, (_OF_CONTROLLER, 0), _PAGE)[_FNA]
         return bool(scope & _FORMATS_ALL or (scope & _ERASES_ALL and cdw10 & _SECURE_ERASE))
 
     def host_identifier(self) -> bytes:
-        """The identifier under which this path registers; empty if the controller does not tell."""
+        """Read the identifier under which this path registers; empty if it is not reported."""
         for extended, size in ((1, 16), (0, 8)):
             with contextlib.suppress(sending.Unsupported):
                 return self._read(IOCTL_ADMIN, GET_FEATURES, 0, (_HOST_IDENTIFIER, extended), size)
@@ -116,24 +119,27 @@ class Namespace:
         return sending.nvme(self._disk, request, command, buffer, repeatable=repeatable)
 
 
-def namespace(disk: OpenDisk) -> Namespace | None:
-    """None for a disk that is no NVMe namespace. Raises OSError."""
+def namespace_of(disk: OpenDisk) -> NvmeNamespace | None:
+    """Return the NVMe namespace of an open disk; None if it is none. Raises OSError."""
     try:
         number = int(sending.ioctl(disk, IOCTL_ID))
     except OSError as error:
         if error.errno in _NO_NVME:
             return None
         raise
-    return Namespace(disk, number) if number > 0 else None
+    return NvmeNamespace(disk, number) if number > 0 else None
 
 
 def report_bytes(data: bytes, *, extended: bool) -> int:
-    """The length of the whole report that begins so. Its header is as long as one entry."""
+    """Return the length of the report that begins with ``data``.
+
+    Its header is as long as one entry.
+    """
     return (64 if extended else 24) * (1 + int.from_bytes(data[5:7], "little"))
 
 
-def parse_report(data: bytes, *, extended: bool) -> Status:
-    """Raises OSError for a report that is cut short, or has an unknown type."""
+def parse_report(data: bytes, *, extended: bool) -> NvmeReservationStatus:
+    """Parse a reservation report. Raises OSError if it is cut short, or has an unknown type."""
     end, step = report_bytes(data, extended=extended), 64 if extended else 24
     if len(data) < end or data[4] not in SPC_TYPES:
         raise OSError(errno.EPROTO, "the reservation report cannot be read")
@@ -143,5 +149,5 @@ def parse_report(data: bytes, *, extended: bool) -> Status:
             flags, key, identifier = struct.unpack_from("<2xB5xQ16s", data, at)
         else:
             flags, identifier, key = struct.unpack_from("<2xB5x8sQ", data, at)
-        hosts.append(Host(key, bool(flags & 1), identifier))
-    return Status(SPC_TYPES[data[4]], bool(data[9] & 1), tuple(hosts))
+        hosts.append(NvmeRegistrant(key, bool(flags & 1), identifier))
+    return NvmeReservationStatus(SPC_TYPES[data[4]], bool(data[9] & 1), tuple(hosts))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Sends two independent commands to a disk side by side, so that a slow disk costs the time of one."""
+"""Sends two independent commands to a disk in parallel, so a slow disk costs the time of one."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ _A = TypeVar("_A")
 _B = TypeVar("_B")
 
 
-def both(first: Callable[[], _A], second: Callable[[], _B]) -> tuple[_A, _B]:
-    """Return both answers, or raise the first one's error before the second one's. Not for an event loop.
+def run_both(first: Callable[[], _A], second: Callable[[], _B]) -> tuple[_A, _B]:
+    """Run both, and return both answers. Not for an event loop.
+
+    The first one's error is raised before the second one's.
 
     It always waits for both, so the disk may be closed then, and a dead disk keeps one more thread at most.
     """

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Asks a disk whether the storage protects it from writes. In sysfs, that looks the same as ``blockdev --setro``.
+"""Asks a disk whether the storage protects it from writes.
+
+In sysfs, that looks the same as ``blockdev --setro``.
 
 The questions are those of the kernel's drivers, because some disks hang at others: sd_read_write_protect_flag in
 drivers/scsi/sd.c, and nvme_ns_info_from_identify in drivers/nvme/host/core.c.
@@ -14,7 +16,7 @@ import errno
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.commands import nvme, sending
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
-from enforcer.storage.paths import readable
+from enforcer.storage.paths import open_live
 
 _MODE_SENSE_6, _MODE_SENSE_10 = 0x1A, 0x5A
 _ALL_PAGES = 0x3F
@@ -30,25 +32,28 @@ _IDENTIFY_BYTES, _NSATTR, _WRITE_PROTECTED = 4096, 99, 0x01  # Identify Namespac
 
 
 def is_protected(disks: DiskAccess, dev: DevNum) -> bool:
-    """Ask a SCSI disk or an NVMe namespace. Raises OSError if it does not tell, as any other disk does."""
-    with readable(disks, dev) as disk:
+    """Return True if a SCSI disk or an NVMe namespace is write-protected.
+
+    Raises OSError if it does not report that, as any other disk does.
+    """
+    with open_live(disks, dev) as disk:
         try:
             number = int(sending.ioctl(disk, nvme.IOCTL_ID))
         except OSError as error:
-            if error.errno not in sending.NOT_PASSED_ON:
+            if error.errno not in sending.NO_PASSTHROUGH_ERRNOS:
                 raise
-            return _of_scsi(disk)
-        return _of_nvme(disk, number)
+            return _is_scsi_protected(disk)
+        return _is_nvme_protected(disk, number)
 
 
-def _of_scsi(disk: OpenDisk) -> bool:
+def _is_scsi_protected(disk: OpenDisk) -> bool:
     for cdb, length, at in _MODE_SENSES:
         with contextlib.suppress(sending.Unsupported):
             return bool(_byte(sending.scsi_in(disk, cdb, length), at) & _WP)
     raise OSError(errno.ENOTSUP, "it knows no MODE SENSE")
 
 
-def _of_nvme(disk: OpenDisk, number: int) -> bool:
+def _is_nvme_protected(disk: OpenDisk, number: int) -> bool:
     buffer = ctypes.create_string_buffer(_IDENTIFY_BYTES)
     command = nvme.Passthrough(opcode=nvme.IDENTIFY, nsid=number, addr=ctypes.addressof(buffer), data_len=len(buffer))
     answer = sending.nvme(disk, nvme.IOCTL_ADMIN, command, buffer, repeatable=True)

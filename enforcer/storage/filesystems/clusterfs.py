@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the superblock of gfs2 or ocfs2 says of its cluster, and whether such a filesystem is mounted here as one.
+"""Reads the cluster settings in a gfs2 or ocfs2 superblock, and detects shared mounts.
 
 Read past the page cache, for another node may have made the filesystem a moment ago. What is no such superblock, or is
 cut short, is ``None``: then nothing is shared. gfs2's numbers are big-endian, those of ocfs2 little-endian.
@@ -15,7 +15,7 @@ from pathlib import Path
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.modes import DLM, GFS2, O2CB, OCFS2, ClusterFs
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.paths import readable
+from enforcer.storage.paths import open_live
 from enforcer.storage.sysfs import Unreadable, children, read_text
 from enforcer.util.escape import from_bytes
 
@@ -26,22 +26,31 @@ _LOCAL_MOUNT, _USERSPACE_STACK, _CLUSTERINFO = 0x8, 0x80, 0x4000  # OCFS2_FEATUR
 _BODY = 0xC0  # id2 of struct ocfs2_dinode: struct ocfs2_super_block
 
 
-def cluster_fs(disks: DiskAccess, dev: DevNum) -> ClusterFs | None:
-    """The cluster filesystem on a device. It takes as long as the disk does: not for an event loop. Raises OSError."""
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
-        return gfs2(disk.read(GFS2_AT, GFS2_SIZE)) or ocfs2(disk.read(0, OCFS2_SIZE))
+def read_cluster_fs(disks: DiskAccess, dev: DevNum) -> ClusterFs | None:
+    """Read which cluster filesystem is on a device.
+
+    It takes as long as the disk does, so it is not for an event loop. Raises OSError.
+    """
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        return parse_gfs2(disk.read(GFS2_AT, GFS2_SIZE)) or parse_ocfs2(disk.read(0, OCFS2_SIZE))
 
 
-def gfs2(data: bytes) -> ClusterFs | None:
-    """struct gfs2_sb: magic and type of its header, sb_lockproto[64] at 96, sb_locktable[64] at 160."""
+def parse_gfs2(data: bytes) -> ClusterFs | None:
+    """Parse struct gfs2_sb.
+
+    It reads the magic and type of the header, sb_lockproto[64] at 96, and sb_locktable[64] at 160.
+    """
     if len(data) < GFS2_SIZE or struct.unpack_from(">II", data) != (0x01161970, 1):
         return None
     protocol, table = (_text(data[at : at + 64]) for at in (96, 160))
     return ClusterFs(GFS2, DLM if protocol == "lock_dlm" else "", table.partition(":")[0], table)
 
 
-def ocfs2(data: bytes) -> ClusterFs | None:
-    """struct ocfs2_super_block: s_feature_incompat at 0x20, s_cluster_info (ci_stack[4], ci_cluster[16]) at 0xA0."""
+def parse_ocfs2(data: bytes) -> ClusterFs | None:
+    """Parse struct ocfs2_super_block.
+
+    It reads s_feature_incompat at 0x20, and s_cluster_info (ci_stack[4], ci_cluster[16]) at 0xA0.
+    """
     body = _ocfs2_super(data)
     if not body:
         return None
@@ -54,12 +63,12 @@ def ocfs2(data: bytes) -> ClusterFs | None:
 
 
 def ocfs2_uuid(data: bytes) -> bytes:
-    """s_uuid of an ocfs2, or nothing."""
+    """Return s_uuid of an ocfs2, or empty bytes."""
     return _ocfs2_super(data)[0x90:0xA0]
 
 
 def _ocfs2_super(data: bytes) -> bytes:
-    """The superblock, or nothing. It lies in block 2, whatever the size of a block is."""
+    """Return the superblock, or empty bytes. It lies in block 2, whatever the block size is."""
     for block in (512, 1024, 2048, 4096):
         body = data[2 * block + _BODY : 3 * block]
         if data.startswith(b"OCFSV2", 2 * block) and len(body) >= 0xB8:
@@ -69,27 +78,31 @@ def _ocfs2_super(data: bytes) -> bytes:
     return b""
 
 
-def mounted_shared(dev: DevNum, name: str, *, root: Path = Path("/")) -> bool:
-    """True if this node has the device mounted as a cluster filesystem (gfs2), or its heartbeat there (ocfs2).
+def is_mounted_shared(dev: DevNum, name: str, *, root: Path = Path("/")) -> bool:
+    """Return True if this node has the device mounted as a cluster filesystem.
 
-    ``name``: the kernel's own. What cannot be read is no: then it counts as used by this node alone.
+    For ocfs2, that means that its heartbeat is there; for gfs2, that it uses lock_dlm. ``name`` is the kernel's name of
+    the device. If that cannot be read, the result is False, so the device counts as used by this node alone.
     """
     with suppress(Unreadable):
         for table in children(root / "sys/fs/gfs2"):
             place = root / "sys/fs/gfs2" / table
             with suppress(Unreadable):
-                if _said(place / "id") == str(dev) and _said(place / "lock_module/proto_name") == "lock_dlm":
+                if (
+                    _read_attribute(place / "id") == str(dev)
+                    and _read_attribute(place / "lock_module/proto_name") == "lock_dlm"
+                ):
                     return True
     with suppress(Unreadable):
         clusters = root / "sys/kernel/config/cluster"
         for beats in (clusters / cluster / "heartbeat" for cluster in children(clusters)):
             with suppress(Unreadable):
-                if any(_said(beats / region / "dev") == name for region in children(beats)):
+                if any(_read_attribute(beats / region / "dev") == name for region in children(beats)):
                     return True
     return False
 
 
-def _said(path: Path) -> str:
+def _read_attribute(path: Path) -> str:
     with suppress(Unreadable, NotADirectoryError):
         return (read_text(path) or "").strip()
     return ""

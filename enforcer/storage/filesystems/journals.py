@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells whether a mount must replay a journal first. Such a mount fails on a read-only device.
+"""Checks if a mount must replay a journal first. Such a mount fails on a read-only device.
 
 A snapshot of a mounted filesystem has a dirty journal. The other types that a reader may have keep no journal.
 """
@@ -22,19 +22,19 @@ _QUOTA = re.compile(r"(?:no|u|usr|g|grp|p|prj)?quota|[ugp]?qnoenforce")  # xfs_f
 
 
 def _ext4_is_dirty(read: Read) -> bool:
-    """Look for the features has_journal and needs_recovery (ext4_load_journal, fs/ext4/super.c)."""
+    """Check the features has_journal and needs_recovery (ext4_load_journal, fs/ext4/super.c)."""
     block = read(1024, 1024)
     return len(block) == 1024 and block[0x38:0x3A] == b"\x53\xef" and bool(block[0x5C] & block[0x60] & 0x4)
 
 
 def _btrfs_is_dirty(read: Read) -> bool:
-    """Look for a log root (open_ctree, fs/btrfs/disk-io.c)."""
+    """Check for a log root (open_ctree, fs/btrfs/disk-io.c)."""
     block = read(1 << 16, _SECTOR)
     return block[0x40:0x48] == b"_BHRfS_M" and any(block[0x60:0x68])
 
 
 def _xfs_is_dirty(read: Read) -> bool:
-    """Find the internal log (struct xfs_dsb, fs/xfs/libxfs/xfs_format.h)."""
+    """Find and check the internal log (struct xfs_dsb, fs/xfs/libxfs/xfs_format.h)."""
     block = read(0, _SECTOR)
     if len(block) < _SECTOR or block[:4] != b"XFSB":
         return False
@@ -48,7 +48,9 @@ def _xfs_is_dirty(read: Read) -> bool:
 
 
 def _log_is_dirty(read: Read, sectors: int) -> bool:
-    """A log is clean if it is zeroed, or ends with an unmount record (xlog_find_tail, fs/xfs/xfs_log_recover.c).
+    """Return True unless an XFS log is zeroed, or ends with an unmount record.
+
+    See xlog_find_tail in fs/xfs/xfs_log_recover.c.
 
     The log is a ring, and each sector has the number of its round. So the head is where that number changes.
     """
@@ -78,18 +80,21 @@ JOURNALED = frozenset(_READERS)
 
 
 def is_dirty(fstype: str, read: Read) -> bool:
-    """Tell whether a mount of a type of ``JOURNALED`` needs a replay. False for another filesystem. Raises OSError."""
+    """Return True if a filesystem of a type in ``JOURNALED`` needs a replay.
+
+    It is False if the disk holds another filesystem. Raises OSError.
+    """
     return _READERS[fstype](read)
 
 
-def _options(words: Iterable[str]) -> list[str]:
+def _split_options(words: Iterable[str]) -> list[str]:
     """Split lists of mount options, and arguments of mount(8), into single options."""
     return [each for word in words for each in word.removeprefix("--options=").removeprefix("-o").split(",")]
 
 
 def skips_replay(words: Iterable[str]) -> bool:
-    """Tell whether one of these lists of mount options, or arguments of mount(8), forbids the replay."""
-    return any(map(_NO_REPLAY.fullmatch, _options(words)))
+    """Return True if these mount options, or arguments of mount(8), forbid the replay."""
+    return any(map(_NO_REPLAY.fullmatch, _split_options(words)))
 
 
 def replay_options(fstype: str, words: Iterable[str]) -> list[str]:
@@ -98,9 +103,9 @@ def replay_options(fstype: str, words: Iterable[str]) -> list[str]:
     XFS switches off on the disk each quota that the options lack, and a read-only device cannot switch it on again
     (xfs_qm_newmount, fs/xfs/xfs_qm_bhv.c). It needs ``nouuid`` if the source of a snapshot is mounted on the same node.
     """
-    return ["ro", "nouuid", *filter(_QUOTA.fullmatch, _options(words))] if fstype == "xfs" else ["ro"]
+    return ["ro", "nouuid", *filter(_QUOTA.fullmatch, _split_options(words))] if fstype == "xfs" else ["ro"]
 
 
 def skip_option(fstype: str) -> str:
-    """Name the mount option that forbids the replay."""
+    """Return the mount option that forbids the replay."""
     return "rescue=nologreplay" if fstype == "btrfs" else "norecovery"

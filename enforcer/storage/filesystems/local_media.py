@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Looks at a local disk that nobody has asked about. It must neither wake the disk, nor wait in it.
+"""Reads a local disk that nobody has asked about, without waking it or waiting for it.
 
 Nor may it open what a command could be removing. Even an open for reading makes the removal of a map, an array or a
-partition fail, and puts off that of a loop device. Nothing minds the open of a whole disk.
+partition fail, and delays that of a loop device. The open of a whole disk disturbs nothing.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ _LEFT_ALONE = (
 )
 
 
-def place_on_disk(
+def locate_on_disk(
     disks: DiskAccess, device: Device, known: Callable[[DevNum], Device | None]
 ) -> tuple[DevNum, int] | None:
-    """Find the whole disk that holds the first sectors of a device as they are, and their offset there in bytes.
+    """Find the whole disk that holds a device's first sectors unchanged, and their byte offset.
 
     Only partitions and linear maps lead to one. No device is opened. Raises OSError.
     """
     if device.start is not None:
         return (device.dev, *device.below)[-1], device.start * 512
     first = dmtable.targets_of(disks, device.dev)[:1] if device.name.startswith("dm-") else ()
-    start, sectors = dmtable.place(first) or (0, 0)
+    start, sectors = dmtable.linear_range(first) or (0, 0)
     if sectors * 512 < superblocks.HEAD_SIZE:
         return None
     number = dmtable.split_args(first[0].params)[0].decode()
     lower = next((known(dev) for dev in device.below if str(dev) == number), None)
-    place = place_on_disk(disks, lower, known) if lower else None
-    return (place[0], place[1] + start * 512) if place else None
+    location = locate_on_disk(disks, lower, known) if lower else None
+    return (location[0], location[1] + start * 512) if location else None
 
 
-def holds_single(disks: DiskAccess, device: Device, place: tuple[DevNum, int] | None = None) -> bool:
-    """True if the device holds a filesystem that names no other device. Not for an event loop.
+def has_single_device_fs(disks: DiskAccess, device: Device, location: tuple[DevNum, int] | None = None) -> bool:
+    """Return True if the device holds a filesystem that names no other device.
 
-    With a ``place`` from :func:`place_on_disk`, the device itself is not opened.
-    Raises OSError, also if the device should not be read now.
+    Not for an event loop. With a ``location`` from :func:`locate_on_disk`, the device itself is not opened. Raises
+    OSError, also if the device should not be read now.
     """
     try:
         if sysfs.children(f"{sysfs.link_of(disks.root, device.dev)}/holders"):
@@ -63,11 +63,16 @@ def holds_single(disks: DiskAccess, device: Device, place: tuple[DevNum, int] | 
                     raise OSError(errno.EAGAIN, f"{name} is {value}", str(dev))
     except sysfs.Unreadable as error:
         raise OSError(errno.EIO, str(error)) from error
-    return superblocks.is_single(superblocks.read_device(disks, *(place or (device.dev, 0)), superblocks.HEAD_SIZE))
+    return superblocks.is_single_device_fs(
+        superblocks.read_device(disks, *(location or (device.dev, 0)), superblocks.HEAD_SIZE)
+    )
 
 
-def paths(root: Path, device: Device) -> list[str]:
-    """The paths in /dev by which a mount may name the device: the kernel's, device-mapper's, and the links of udev."""
+def device_paths(root: Path, device: Device) -> list[str]:
+    """List the paths in /dev by which a mount may name the device.
+
+    They are the kernel's, device-mapper's, and the links of udev.
+    """
     names = {f"/dev/{device.name.replace('!', '/')}", *(name for name in device.aliases if name.startswith("/dev/"))}
     with contextlib.suppress(OSError):  # a node without udev
         lines = (root / f"run/udev/data/b{device.dev}").read_bytes().splitlines()

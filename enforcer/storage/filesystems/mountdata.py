@@ -17,7 +17,10 @@ _NUMBER = re.compile(rb"\+?(?:0[xX](?P<hex>[0-9a-fA-F]+)|0(?P<octal>[0-7]+)|(?P<
 
 
 def parse_options(data: bytes) -> Options:
-    """Names and values as generic_parse_monolithic() in fs/fs_context.c has them. A flag has an empty value."""
+    """Parse names and values as generic_parse_monolithic() in fs/fs_context.c does.
+
+    A flag has an empty value.
+    """
     found = []
     for piece in data.partition(b"\0")[0].split(b","):
         name, _, value = piece.partition(b"=")
@@ -26,13 +29,16 @@ def parse_options(data: bytes) -> Options:
     return tuple(found)
 
 
-def last(options: Options, *names: bytes) -> tuple[bytes, bytes] | None:
-    """The option that counts if several of these are given, or one of them twice; None if none is."""
+def last_option(options: Options, *names: bytes) -> tuple[bytes, bytes] | None:
+    """Return the last of these options, which is the one that counts; None if none is given."""
     return next((each for each in reversed(options) if each[0] in names), None)
 
 
 def parse_number(text: bytes) -> int | None:
-    """A number as fs_param_is_u32() in fs/fs_parser.c takes it (kstrtouint with base 0), or None."""
+    """Parse a number as fs_param_is_u32() in fs/fs_parser.c does, or return None.
+
+    That is kstrtouint with base 0.
+    """
     match = _NUMBER.fullmatch(text) if len(text) <= 32 else None
     if match is None:
         return None

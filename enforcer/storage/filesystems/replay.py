@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Has the kernel replay a journal: a child makes a read-only superblock, attaches it nowhere, and drops it.
+"""Makes the kernel replay a journal.
+
+A child makes a read-only superblock, attaches it nowhere, and drops it.
 
 No other process can reach that filesystem, so the replay is over when the child has ended. It is a child because the
 gate holds its mount: a killed daemon would wait for its own thread, and that thread for the daemon's answer.
@@ -37,8 +39,11 @@ os.close(context)
 """
 
 
-def replay(root: Path, dev: DevNum, fstype: str, flags: Sequence[str]) -> None:
-    """Replay the journal of a device whose exclusive lease is held, with these mount options. Raises OSError."""
+def replay_journal(root: Path, dev: DevNum, fstype: str, flags: Sequence[str]) -> None:
+    """Replay the journal of a device whose exclusive lease is held, with these mount options.
+
+    Raises OSError.
+    """
     try:
         node = devname(root, dev)
         if node is None or number_of(Path(node).stat()) != dev:

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a superblock says about the other devices of its filesystem.
+"""Parses the superblock fields that name the other devices of a filesystem.
 
-Only the fields that name other devices are read. The bytes are whatever somebody wrote to a disk, so each reader
-gives ``None`` for everything that is not such a superblock, also for one that is cut short, and never raises. No
-checksum is compared: a reader which is less strict than the kernel finds a device too many, never one too few.
+Only the fields that name other devices are read. The bytes are whatever somebody wrote to a disk, so each reader gives
+``None`` for everything that is not such a superblock, also for one that is cut short, and never raises. No checksum is
+compared: a reader which is less strict than the kernel finds a device too many, never one too few.
 
-All offsets are those of the kernel's own structures, named beside each reader. Disk numbers are little-endian,
-those of XFS big-endian.
+All offsets are those of the kernel's own structures, named beside each reader. Disk numbers are little-endian, those of
+XFS big-endian.
 """
 
 from __future__ import annotations
@@ -18,27 +18,30 @@ from dataclasses import dataclass
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.paths import readable
+from enforcer.storage.paths import open_live
 
 #: Most that is read at once, in bytes.
 LIMIT = 1 << 16
 
 
 def read_device(disks: DiskAccess, dev: DevNum, offset: int, length: int) -> bytes:
-    """Bytes of a device, as ``OpenDisk.read`` gives them; at most LIMIT. Not for an event loop. Raises OSError."""
+    """Read at most LIMIT bytes of a device, as ``OpenDisk.read`` does.
+
+    Not for an event loop. Raises OSError.
+    """
     if not 0 < length <= LIMIT or offset < 0:
         raise OSError(errno.EINVAL, "no sensible range", str(dev))
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return disk.read(offset, length)
 
 
 def decode_dev(number: int) -> DevNum:
-    """A device number as filesystems store it (new_decode_dev, include/linux/kdev_t.h)."""
+    """Decode a device number as filesystems store it (new_decode_dev, include/linux/kdev_t.h)."""
     return DevNum(number >> 8 & 0xFFF, number & 0xFF | number >> 12 & 0xFFF00)
 
 
 def encode_dev(dev: DevNum) -> int:
-    """The reverse (new_encode_dev): the number that ``journal_dev=`` takes."""
+    """Encode a device number as ``journal_dev=`` takes it (new_encode_dev)."""
     return dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
 
 
@@ -49,7 +52,7 @@ EXT4_SIZE = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Ext4:
+class Ext4Superblock:
     """struct ext4_super_block, fs/ext4/ext4.h."""
 
     uuid: bytes
@@ -61,13 +64,13 @@ class Ext4:
     options: bytes  # s_mount_opts: what tune2fs -E mount_opts= put there
 
 
-def ext4(data: bytes) -> Ext4 | None:
-    """The superblock in these EXT4_SIZE bytes, or None."""
+def parse_ext4(data: bytes) -> Ext4Superblock | None:
+    """Parse the superblock in these EXT4_SIZE bytes, or return None."""
     if len(data) < EXT4_SIZE or data[0x38:0x3A] != b"\x53\xef":
         return None
     compat, incompat = struct.unpack_from("<II", data, 0x5C)
     inode, number = struct.unpack_from("<II", data, 0xE0)
-    return Ext4(
+    return Ext4Superblock(
         data[0x68:0x78],
         bool(compat & 0x4),
         bool(incompat & 0x8),
@@ -83,8 +86,11 @@ def ext4(data: bytes) -> Ext4 | None:
 XFS_AT, XFS_SIZE = 0, 512
 
 
-def xfs_external_log(data: bytes) -> bool:
-    """True for an XFS whose log is elsewhere: sb_logstart is 0 (struct xfs_dsb, fs/xfs/libxfs/xfs_format.h)."""
+def has_external_xfs_log(data: bytes) -> bool:
+    """Return True for an XFS whose log is elsewhere.
+
+    sb_logstart is 0 then (struct xfs_dsb, fs/xfs/libxfs/xfs_format.h).
+    """
     return len(data) >= XFS_SIZE and data.startswith(b"XFSB") and data[48:56] == bytes(8)
 
 
@@ -94,10 +100,13 @@ HEAD_SIZE = EXT4_UNIT + EXT4_SIZE
 _FAT = ((82, b"FAT32   "), (54, b"FAT1"), (3, b"EXFAT   "))  # struct fat_boot_sector, and boot_sector of exFAT
 
 
-def is_single(head: bytes) -> bool:
-    """True if these first HEAD_SIZE bytes show an ext2, ext3, ext4, XFS or FAT, and name no other device."""
-    ext = ext4(head[EXT4_UNIT:])
-    if xfs_external_log(head) or (ext is not None and ext.has_journal and not ext.journal_inode):
+def is_single_device_fs(head: bytes) -> bool:
+    """Return True if the first HEAD_SIZE bytes show a filesystem that names no other device.
+
+    It must be an ext2, ext3, ext4, XFS or FAT.
+    """
+    ext = parse_ext4(head[EXT4_UNIT:])
+    if has_external_xfs_log(head) or (ext is not None and ext.has_journal and not ext.journal_inode):
         return False
     return ext is not None or head.startswith(b"XFSB") or any(head.startswith(magic, at) for at, magic in _FAT)
 
@@ -112,7 +121,7 @@ _BTRFS_CHANGING = 1 << 35 | 1 << 36  # BTRFS_SUPER_FLAG_CHANGING_FSID, _V2
 
 
 @dataclass(frozen=True, slots=True)
-class Btrfs:
+class BtrfsSuperblock:
     """struct btrfs_super_block with its btrfs_dev_item, fs/btrfs/ctree.h or include/uapi/linux/btrfs_tree.h."""
 
     fsid: bytes
@@ -125,11 +134,11 @@ class Btrfs:
     seeding: bool = False  # other filesystems may be built on it
 
 
-def btrfs(data: bytes) -> Btrfs | None:
-    """The primary superblock in these BTRFS_SIZE bytes, or None.
+def parse_btrfs(data: bytes) -> BtrfsSuperblock | None:
+    """Parse the primary superblock in these BTRFS_SIZE bytes, or return None.
 
-    ``bytenr`` must be the place where it was read (btrfs_read_disk_super): a partition can begin right before one
-    of the later copies of a filesystem on the whole disk.
+    ``bytenr`` must be the place where it was read (btrfs_read_disk_super): a partition can begin right before one of
+    the later copies of a filesystem on the whole disk.
     """
     if len(data) < BTRFS_SIZE or data[64:72] != b"_BHRfS_M":
         return None
@@ -141,7 +150,7 @@ def btrfs(data: bytes) -> Btrfs | None:
     (incompat,) = struct.unpack_from("<Q", data, 188)
     (devid,) = struct.unpack_from("<Q", data, 201)
     fsid = data[32:48]
-    return Btrfs(
+    return BtrfsSuperblock(
         fsid,
         data[571:587] if incompat & _BTRFS_METADATA_UUID else fsid,
         generation,
@@ -168,7 +177,9 @@ _F2FS_ENTRY = F2FS_PATH + 4
 
 
 def f2fs_paths(data: bytes) -> tuple[bytes, ...] | None:
-    """The device table, without the NULs; None if this is no superblock, empty if there is one device only.
+    """Return the paths in the device table, without the NULs.
+
+    The result is None if this is no superblock, and empty if there is only one device.
 
     The first is the device itself, by the path that it had in mkfs. A path of F2FS_PATH bytes has no end.
     """
@@ -193,7 +204,7 @@ _JFS_INLINELOG = 0x800
 
 
 @dataclass(frozen=True, slots=True)
-class Jfs:
+class JfsSuperblock:
     """struct jfs_superblock, fs/jfs/jfs_superblock.h; chkSuper in jfs_mount.c says what is made of it."""
 
     inline_log: bool
@@ -201,17 +212,17 @@ class Jfs:
     log_uuid: bytes
 
 
-def jfs(data: bytes) -> Jfs | None:
-    """The superblock in these JFS_SIZE bytes, or None."""
+def parse_jfs(data: bytes) -> JfsSuperblock | None:
+    """Parse the superblock in these JFS_SIZE bytes, or return None."""
     if len(data) < JFS_SIZE or not data.startswith(b"JFS1"):
         return None
     (flag,) = struct.unpack_from("<I", data, 36)
     (number,) = struct.unpack_from("<I", data, 64)
-    return Jfs(bool(flag & _JFS_INLINELOG), number, data[168:184])
+    return JfsSuperblock(bool(flag & _JFS_INLINELOG), number, data[168:184])
 
 
 def jfs_log_uuid(data: bytes) -> bytes | None:
-    """The uuid of an external log (struct logsuper), or None if there is none in these JFS_LOG_SIZE bytes."""
+    """Return the uuid of the external log (struct logsuper) in these JFS_LOG_SIZE bytes, or None."""
     if len(data) < JFS_LOG_SIZE or data[:4] != b"\x21\x43\x65\x87":
         return None
     return data[36:52]
@@ -224,7 +235,9 @@ REISERFS_SIZE = 64
 
 
 def reiserfs_journal(data: bytes) -> int | None:
-    """The encoded number of the journal's device, 0 for an internal one, or None if this is no superblock.
+    """Return the encoded number of the journal's device.
+
+    It is 0 for an internal journal, and None if this is no superblock.
 
     jp_journal_dev in struct reiserfs_super_block_v1, fs/reiserfs/reiserfs.h (until Linux 6.12).
     """

@@ -21,13 +21,13 @@ from pathlib import Path
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.processes import process
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.disk_access import Patience
+from enforcer.storage.disk_access import WaitPolicy
 from enforcer.storage.guests import qemu as guests
-from enforcer.storage.guests.incoming import Channel
+from enforcer.storage.guests.incoming import IncomingChannel
 from enforcer.storage.nodes import number_of
 from enforcer.util.escape import from_bytes
 
-LOOK = Patience(10.0, at_once=4, step="the helpers of its guest")
+HELPER_SCAN_WAIT = WaitPolicy(10.0, max_threads=4, step="the helpers of its guest")
 _SWTPM = "swtpm"
 _STORAGE_DAEMON = "qemu-storage-da"  # the kernel cuts the name
 _PID_FILE = re.compile(r"(?:/var)?/run/qemu-server/qsd-([0-9]+)\.pid")  # qsd_pidfile_name in qemu-server
@@ -36,68 +36,74 @@ _CONNECTED = b"03"  # SS_CONNECTED in linux/net.h
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class ServedGuest:
     """The guest of a helper."""
 
     pid: int  # of its QEMU, or of a storage daemon that runs before there is one
-    qemu: guests.Process
+    qemu: guests.GuestProcess
 
 
 @dataclass(frozen=True, slots=True)
-class Helper:
+class GuestHelper:
     """A process that may write for a guest."""
 
     pid: int
-    process: guests.Process
-    later: frozenset[DevNum]  # the devices that its command line names, and that it has not opened yet
+    process: guests.GuestProcess
+    unopened_devices: frozenset[DevNum]  # the devices that its command line names, and that it has not opened yet
     tied: bool = True  # False for a swtpm that is only suspected
 
 
-def guest_of(pid: int) -> Served | None:
-    """Find the guest that a process serves. None if it is no helper, or if that is in doubt."""
-    comm = guests.process(pid).comm
-    if comm == _STORAGE_DAEMON and (number := _in_pid_file(guests.command_line(pid))):
-        return Served(pid, guests.Process(comm, guests.QEMU + number, unproven=Channel.DEFERRED))
+def guest_of(pid: int) -> ServedGuest | None:
+    """Find the guest that a process serves. None if it is no helper, or if that is uncertain."""
+    comm = guests.read_process(pid).comm
+    if comm == _STORAGE_DAEMON and (number := _guest_id_in_pid_file(guests.command_line(pid))):
+        return ServedGuest(pid, guests.GuestProcess(comm, guests.QEMU + number, other_channel=IncomingChannel.DEFERRED))
     served = set() if guests.is_qemu(comm) else _served_sockets(pid)
     if not served:
         return None
-    qemus = (Served(other, guests.process(other)) for other, name in _processes() if guests.is_qemu(name))
+    qemus = (ServedGuest(other, guests.read_process(other)) for other, name in _processes() if guests.is_qemu(name))
     clients = [each for each in qemus if not served.isdisjoint(each.qemu.sockets)]
     return clients[0] if len(clients) == 1 and served <= clients[0].qemu.sockets else None
 
 
-def helpers_of(pid: int) -> list[Helper]:
-    """List the helpers of a QEMU. If it has a TPM but no swtpm is tied to it, each swtpm without a guest is listed.
+def helpers_of(pid: int) -> list[GuestHelper]:
+    """List the helpers of a QEMU.
 
-    A look at the files of all processes can take minutes. So any other helper is found only in the QEMU's cgroup.
+    If it has a TPM but no swtpm is tied to it, each swtpm without a guest is listed. A scan of the files of all
+    processes can take minutes, so any other helper is found only in the QEMU's cgroup.
     """
-    qemu = guests.process(pid)
+    qemu = guests.read_process(pid)
     names = dict(_processes())
     cgroup = _cgroup(pid)
     near = (other for other, name in names.items() if name == _SWTPM or _cgroup(other) == cgroup)
     servers = (other for other in near if not _served_sockets(other).isdisjoint(qemu.sockets))
     tied = [other for other in servers if (served := guest_of(other)) and served.pid == pid]
-    found = [_helper(other, tied=True) for other in tied]
+    found = [_read_helper(other, tied=True) for other in tied]
     if qemu.has_tpm and all(names[other] != _SWTPM for other in tied):
-        found += [_helper(other, tied=False) for other, name in names.items() if name == _SWTPM and not guest_of(other)]
+        found += [
+            _read_helper(other, tied=False) for other, name in names.items() if name == _SWTPM and not guest_of(other)
+        ]
     return found
 
 
 def paths_in(line: Sequence[str]) -> set[str]:
-    """Pick the absolute paths from a program's arguments, also those in ``KEY=VALUE,...``, in URIs and in JSON."""
+    """Pick the absolute paths from a program's arguments.
+
+    That includes those in ``KEY=VALUE,...``, in URIs and in JSON.
+    """
     return {path for word in line[1:] for path in _PATH.findall(word)}
 
 
-def _helper(pid: int, *, tied: bool) -> Helper:
+def _read_helper(pid: int, *, tied: bool) -> GuestHelper:
     named = set[DevNum | None]()
     for path in paths_in(guests.command_line(pid)):
         with contextlib.suppress(OSError):
             named.add(number_of(cached_stat(f"/proc/{pid}/root{path}")))
     later = frozenset(dev for dev in named if dev is not None and not guests.has_open(pid, dev))
-    return Helper(pid, guests.process(pid), later, tied)
+    return GuestHelper(pid, guests.read_process(pid), later, tied)
 
 
-def _in_pid_file(line: Sequence[str]) -> str:
+def _guest_id_in_pid_file(line: Sequence[str]) -> str:
     named = (_PID_FILE.fullmatch(value) for option, value in pairwise(line) if option == "--pidfile")
     return next((found[1] for found in named if found), "")
 

@@ -17,8 +17,8 @@ _URI = re.compile(r"[A-Za-z]*:")
 _SOCKETS = ("inet", "unix", "vsock")  # the fourth type of a socket's address is "fd", which may be any file
 
 
-class Channel(StrEnum):
-    """The way by which the state comes."""
+class IncomingChannel(StrEnum):
+    """The source of an incoming guest's state."""
 
     NONE = "none"  # the guest boots
     SOCKET = "socket"
@@ -26,23 +26,27 @@ class Channel(StrEnum):
     OTHER = "other"
 
 
-def channel(values: Sequence[str]) -> Channel:
-    """Of all values that one command line gives to the option. They must agree."""
-    found = set(map(_channel, values)) or {Channel.NONE}
-    return found.pop() if len(found) == 1 else Channel.OTHER
+def parse_incoming(values: Sequence[str]) -> IncomingChannel:
+    """Return the channel for all values that one command line gives the option. They must agree."""
+    found = set(map(_parse_value, values)) or {IncomingChannel.NONE}
+    return found.pop() if len(found) == 1 else IncomingChannel.OTHER
 
 
-def _channel(value: str) -> Channel:
+def _parse_value(value: str) -> IncomingChannel:
     if value == "defer":
-        return Channel.DEFERRED
+        return IncomingChannel.DEFERRED
     if _URI.match(value):
-        return Channel.SOCKET if _ADDRESS.match(value) else Channel.OTHER
+        return IncomingChannel.SOCKET if _ADDRESS.match(value) else IncomingChannel.OTHER
     transport, kind = _from_json(value) if value.startswith("{") else _from_keys(value)  # since QEMU 10.0
-    return Channel.SOCKET if transport == "rdma" or (transport == "socket" and kind in _SOCKETS) else Channel.OTHER
+    return (
+        IncomingChannel.SOCKET
+        if transport == "rdma" or (transport == "socket" and kind in _SOCKETS)
+        else IncomingChannel.OTHER
+    )
 
 
 def _from_json(value: str) -> tuple[object, object]:
-    """Transport and type of a ``MigrationChannel`` (qapi/migration.json)."""
+    """Return the transport and type of a ``MigrationChannel`` (qapi/migration.json)."""
     try:
         address = json.loads(value)["addr"]
         return address["transport"], address.get("type")
@@ -51,6 +55,9 @@ def _from_json(value: str) -> tuple[object, object]:
 
 
 def _from_keys(value: str) -> tuple[object, object]:
-    """The same from ``KEY=VALUE,...``. Two commas stand for one in a value, and the last value of a key counts."""
+    """Return the transport and type from ``KEY=VALUE,...``.
+
+    Two commas stand for one in a value, and the last value of a key counts.
+    """
     keys = dict(each.partition("=")[::2] for each in value.replace(",,", " ").split(","))
     return keys.get("addr.transport"), keys.get("addr.type")

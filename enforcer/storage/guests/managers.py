@@ -22,21 +22,24 @@ _TASK = re.compile(rb"task UPID:[^:]+(?::[0-9A-F]+){3}:qmigrate:(\d+):")
 
 
 class GuestManagers:
-    """libvirt and Proxmox VE. Tests put another object in its place. Not for an event loop."""
+    """Queries libvirt and Proxmox VE. Tests replace this object. Not for an event loop."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._proc = root / "proc"
 
     def confirm_migration(self, guest: str) -> None:
-        """Raises EnforcerError, which says why, unless a migration of this guest (``Process.guest``) begins."""
+        """Raise EnforcerError with the reason, unless a migration of this guest is starting.
+
+        ``guest`` is as in ``GuestProcess.guest``.
+        """
         name = guest.removeprefix(QEMU)
         if _UUID.fullmatch(name):  # virsh would take a number for that of another domain
-            confirm_job(self.job(name))
-        elif os.fsencode(name) not in self._in_tasks():
+            confirm_job(self.job_info(name))
+        elif os.fsencode(name) not in self._proxmox_migrations():
             raise EnforcerError("no manager migrates it")
 
-    def job(self, uuid: str) -> str:
-        """libvirt's description of the domain's present job. Raises EnforcerError."""
+    def job_info(self, uuid: str) -> str:
+        """Return libvirt's description of the domain's current job. Raises EnforcerError."""
         words = ("virsh", "--connect=qemu:///system", "domjobinfo", "--rawstats", uuid)
         try:
             done = run(words, WITHIN_S, env=_ENVIRONMENT)
@@ -48,13 +51,16 @@ class GuestManagers:
             raise EnforcerError(f"libvirt cannot be asked: {for_terminal(from_bytes(done.stderr.strip()))}")
         return done.stdout.decode(errors="replace")
 
-    def _in_tasks(self) -> set[bytes]:
-        """The guests that Proxmox VE migrates. A user can give a process any title, so only root's count."""
+    def _proxmox_migrations(self) -> set[bytes]:
+        """Return the guests that Proxmox VE migrates.
+
+        A user can give a process any title, so only root's processes count.
+        """
         found = set[bytes]()
         for process in self._proc.glob("[0-9]*"):
             try:
                 # the name comes first, because the command line of a process that hangs may hang too
-                ours = (process / "comm").read_bytes().startswith(b"task UPID:") and _is_roots(process)
+                ours = (process / "comm").read_bytes().startswith(b"task UPID:") and _is_owned_by_root(process)
                 if ours and (task := _TASK.match((process / "cmdline").read_bytes())):
                     found.add(task[1])
             except OSError:  # it has ended
@@ -62,17 +68,17 @@ class GuestManagers:
         return found
 
 
-def _is_roots(process: Path) -> bool:
+def _is_owned_by_root(process: Path) -> bool:
     return b"\nUid:\t0\t" in (process / "status").read_bytes()
 
 
-def confirm_job(said: str) -> None:
-    """Raises EnforcerError unless the output of ``virsh domjobinfo --rawstats`` shows a migration that begins.
+def confirm_job(output: str) -> None:
+    """Raise EnforcerError unless ``virsh domjobinfo --rawstats`` shows a starting migration.
 
     The job does not name its target. But the target opens its disks before anything is sent. So once data flows,
     whoever asks for the disks is not the target.
     """
-    job = {key: value.strip() for key, _, value in (line.partition(":") for line in said.split("\n"))}
+    job = {key: value.strip() for key, _, value in (line.partition(":") for line in output.split("\n"))}
     if job.get("Job type") not in _RUNNING or job.get("operation") != _MIGRATION_OUT:
         raise EnforcerError("libvirt does not migrate it")
     if job.get("data_processed", "0") != "0":

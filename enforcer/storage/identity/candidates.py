@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The names that a disk's hardware offers for it, best first, driver by driver.
+"""Lists the names that a disk's hardware offers for it, best first, for each driver.
 
-One fixed order of preference per driver, no configuration: every node must choose alike. Whether a value is worth
-anything is asked in ``constants``.
+Each driver has one fixed order of preference and no configuration, because every node must choose alike.
+``factory_ids`` decides whether a value identifies anything.
 
 A hypervisor gives one disk to two machines as whatever each is set to, virtio-blk or SCSI. Both show the serial number
 that the administrator chose, but virtio-blk only its first 20 bytes. So these bytes name the disk, whatever its driver.
@@ -27,7 +27,7 @@ _FROM_HYPERVISOR = "the serial number that the hypervisor gives"
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class NameCandidate:
     """One name that a disk could have."""
 
     name: str
@@ -36,53 +36,55 @@ class Candidate:
 
     @property
     def shipped_with(self) -> str:
-        """Whose disks all have this value, or ""."""
+        """The kind of disks that all have this value, or ""."""
         return shipped_with(self.value)
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
-    """What a disk says of itself."""
+class IdentityReport:
+    """The identities that a disk reports."""
 
-    candidates: tuple[Candidate, ...] = ()
+    candidates: tuple[NameCandidate, ...] = ()
     serial: str = ""  # escaped, as reported; "" if none
-    before: str = ""  # its name by older rules, if not that of the first candidate
-    wire: str = ""  # the transport, where only the driver knows it
-    as_virtio: str = ""  # what a node calls it that has it as virtio-blk, which shows less
+    older_name: str = ""  # its name by older rules, if not that of the first candidate
+    transport: str = ""  # the transport, where only the driver knows it
+    virtio_name: str = ""  # what a node calls it that has it as virtio-blk, which shows less
 
     @property
     def former(self) -> str:
         """Its name by older rules, or "". A node that was not yet upgraded uses it."""
-        return self.before or (self.candidates[0].name if self.candidates else "")
+        return self.older_name or (self.candidates[0].name if self.candidates else "")
 
 
-def read(disk: Path, attached_by: str) -> Report:
-    """Ask the disk with this sysfs directory. Raises Unreadable and VpdError."""
+def read(disk: Path, attached_by: str) -> IdentityReport:
+    """Read the identities of the disk with this sysfs directory. Raises Unreadable and VpdError."""
     if disk.name.startswith("nvme"):
-        return _nvme(disk)
+        return _read_nvme(disk)
     device = f"{disk}/device"
     if exists(f"{device}/vpd_pg83") or (exists(f"{device}/vendor") and exists(f"{device}/model")):
-        return _scsi(disk, attached_by)
+        return _read_scsi(disk, attached_by)
     if (fsid := read_text(f"{device}/cluster_fsid")) is not None:  # drivers/block/rbd.c
         parts = [read_text(f"{device}/{each}") or "" for each in ("pool_id", "image_id", "current_snap")]
         name = names.lun_name("rbd", fsid, *parts)
-        return Report((Candidate(name, "the image in its Ceph cluster", name),), wire="rbd")
+        return IdentityReport((NameCandidate(name, "the image in its Ceph cluster", name),), transport="rbd")
     if uid := names.usable_serial(read_text(f"{device}/uid")):  # drivers/s390/block/dasd_devmap.c
-        return Report((Candidate(names.lun_name("dasd", uid), "the UID of the volume", uid),), uid)
+        return IdentityReport((NameCandidate(names.lun_name("dasd", uid), "the UID of the volume", uid),), uid)
     if serial := names.usable_serial(read_text(f"{disk}/serial")):  # drivers/block/virtio_blk.c
-        return Report((Candidate(names.lun_name("virtio", serial), _FROM_HYPERVISOR, serial),), serial)
+        return IdentityReport((NameCandidate(names.lun_name("virtio", serial), _FROM_HYPERVISOR, serial),), serial)
     if serial := names.usable_serial(read_text(f"{device}/serial")):  # e.g. drivers/mmc/core/mmc.c
         model = read_text(f"{device}/model") or read_text(f"{device}/name") or ""
-        return Report((Candidate(names.lun_name("disk", model, serial), "model and serial number", serial),), serial)
-    return Report()
+        return IdentityReport(
+            (NameCandidate(names.lun_name("disk", model, serial), "model and serial number", serial),), serial
+        )
+    return IdentityReport()
 
 
-def _scsi(disk: Path, attached_by: str) -> Report:
+def _read_scsi(disk: Path, attached_by: str) -> IdentityReport:
     device = f"{disk}/device"
-    return of_pages(disk, attached_by, read_bytes(f"{device}/vpd_pg80"), read_bytes(f"{device}/vpd_pg83"))
+    return from_vpd_pages(disk, attached_by, read_bytes(f"{device}/vpd_pg80"), read_bytes(f"{device}/vpd_pg83"))
 
 
-def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes | None) -> Report:
+def from_vpd_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes | None) -> IdentityReport:
     """Name a SCSI disk that has these pages of vital product data. Raises Unreadable and VpdError."""
     device = f"{disk}/device"
     try:
@@ -94,7 +96,7 @@ def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes |
         designators = vpd.parse_page83(page83)
     elif (wwid := read_text(f"{device}/wwid")) and (one := vpd.parse_wwid(wwid)):
         designators = (one,)
-    found = list(dict.fromkeys(Candidate(each.lun_name, "page 83h", each.value) for each in designators))
+    found = list(dict.fromkeys(NameCandidate(each.lun_name, "page 83h", each.value) for each in designators))
     vendor, model = (read_text(f"{device}/{each}") or "" for each in ("vendor", "model"))
     weak = all(each.shipped_with for each in found)
     before = found[0].name if found else ""
@@ -103,73 +105,83 @@ def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes |
         if serial:
             name = names.lun_name("scsi", vendor, model, serial)
             before = before or name
-            found.append(Candidate(name, "vendor, model and serial number", serial))
+            found.append(NameCandidate(name, "vendor, model and serial number", serial))
         if vendor == "IET" and attached_by == "iscsi":
             found.extend(_target_and_lun(disk))
     as_virtio = ""
     if model == "QEMU HARDDISK" and page80 and (cut := names.usable_serial(vpd.parse_page80(page80, VIRTIO_SERIAL))):
-        virtio = Candidate(names.lun_name("virtio", cut), _FROM_HYPERVISOR, cut)
-        if not any(map(_world_wide, found)):
+        virtio = NameCandidate(names.lun_name("virtio", cut), _FROM_HYPERVISOR, cut)
+        if not any(map(_is_world_wide, found)):
             found.insert(0, virtio)
         elif not virtio.shipped_with:
             as_virtio = virtio.name
-    return Report(tuple(found), serial, before, as_virtio=as_virtio)
+    return IdentityReport(tuple(found), serial, before, virtio_name=as_virtio)
 
 
-def _world_wide(candidate: Candidate) -> bool:
+def _is_world_wide(candidate: NameCandidate) -> bool:
     return candidate.name.startswith(("wwn-", "eui-")) and not candidate.shipped_with
 
 
-def _target_and_lun(disk: Path) -> list[Candidate]:
-    """The name of an iSCSI target is unique in the world (RFC 7143), and tgt numbers its LUNs alike for everybody."""
+def _target_and_lun(disk: Path) -> list[NameCandidate]:
+    """Name a disk by its iSCSI target and LUN number.
+
+    The name of a target is unique in the world (RFC 7143), and tgt numbers its LUNs alike for everybody.
+    """
     real = disk.resolve()
     for above in real.parents:
         if re.fullmatch(r"session\d+", above.name):
             target = read_text(above / "iscsi_session" / above.name / "targetname")
             lun = (disk / "device").resolve().name.rpartition(":")[2]
             if target and lun.isdecimal():
-                return [Candidate(names.lun_name("iscsi", target, lun), "the name of the target and the LUN", target)]
+                return [
+                    NameCandidate(names.lun_name("iscsi", target, lun), "the name of the target and the LUN", target)
+                ]
     return []
 
 
-def _nvme(disk: Path) -> Report:
-    """Namespace attributes: drivers/nvme/host/sysfs.c (``wwid``, ``nguid``, ``eui``, ``uuid``, ``nsid``).
+def _read_nvme(disk: Path) -> IdentityReport:
+    """Read the identities of an NVMe namespace from its attributes.
+
+    They are ``wwid``, ``nguid``, ``eui``, ``uuid`` and ``nsid`` in drivers/nvme/host/sysfs.c.
 
     The order is NGUID, EUI-64, UUID, then vendor, serial, model and namespace number. The number alone says nothing:
     where the serial number is a constant, each machine counts the disks that it was given.
     """
     serial = names.usable_serial(read_text(f"{disk}/device/serial"))
-    found: list[Candidate] = []
+    found: list[NameCandidate] = []
     for attribute in ("nguid", "eui", "eui64"):
         text = re.sub(r"[\s-]", "", read_text(disk / attribute) or "").lower()
         if _is_eui(text):
-            found.append(Candidate(f"eui-{text}", "NGUID" if len(text) == 32 else "EUI-64", text))
+            found.append(NameCandidate(f"eui-{text}", "NGUID" if len(text) == 32 else "EUI-64", text))
     if uuid := names.usable_serial(read_text(f"{disk}/uuid")):
-        found.append(_uuid(uuid))
+        found.append(_uuid_candidate(uuid))
     kind, _, value = (read_text(f"{disk}/wwid") or "").partition(".")
     if kind == "eui" and _is_eui(value.lower()):
-        found.append(Candidate(f"eui-{value.lower()}", "wwid", value))
+        found.append(NameCandidate(f"eui-{value.lower()}", "wwid", value))
     elif kind == "uuid" and names.usable_serial(value):
-        found.append(_uuid(value))
+        found.append(_uuid_candidate(value))
     elif kind == "nvme" and value:
-        found.append(Candidate(names.lun_name("nvme", value), "serial number and namespace", _serial_in(value)))
+        found.append(NameCandidate(names.lun_name("nvme", value), "serial number and namespace", _serial_in(value)))
     if all(each.shipped_with for each in found) and serial and (nsid := read_text(f"{disk}/nsid")):
         name = names.lun_name("nvme", read_text(f"{disk}/device/model") or "", serial, nsid)
-        found.append(Candidate(name, "serial number and namespace", serial))
+        found.append(NameCandidate(name, "serial number and namespace", serial))
     unique = {each.name: each for each in reversed(found)}
-    return Report(tuple(unique[name] for name in dict.fromkeys(each.name for each in found)), serial)
+    return IdentityReport(tuple(unique[name] for name in dict.fromkeys(each.name for each in found)), serial)
 
 
 def _is_eui(text: str) -> bool:
     return bool(re.fullmatch(r"[0-9a-f]{16}|[0-9a-f]{32}", text) and text.strip("0"))
 
 
-def _uuid(text: str) -> Candidate:
-    return Candidate(names.lun_name("nvme", f"uuid.{text.lower()}"), "UUID", text)
+def _uuid_candidate(text: str) -> NameCandidate:
+    return NameCandidate(names.lun_name("nvme", f"uuid.{text.lower()}"), "UUID", text)
 
 
 def _serial_in(wwid: str) -> str:
-    """The serial number in a ``wwid`` that the kernel made: vendor, serial and model in hex, namespace number."""
+    """Extract the serial number from a ``wwid`` that the kernel made.
+
+    That has the vendor, the serial and the model in hex, and the namespace number.
+    """
     parts = wwid.split("-")
     try:
         return bytes.fromhex(parts[1]).decode("ascii", "replace").strip() if len(parts) == 4 else wwid

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the names that disks have by their content from the daemon's file (``daemon/contents/stored.py``)."""
+"""Reads the content names of disks from the daemon's file (``daemon/contents/stored.py``)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def file_in(state_dir: str) -> Path:
 
 
 def read(state_dir: str) -> dict[str, str]:
-    """Give them by the names of the hardware. A file that cannot be read has none."""
+    """Return the content names by hardware name; none if the file cannot be read."""
     try:
         disks = json.loads(file_in(state_dir).read_bytes())["disks"]
         names = {str(each["lun"]): str(each["name"]) for each in reversed(disks)}  # absent disks are the last

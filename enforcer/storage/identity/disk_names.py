@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which LUN a device is that names one: what an administrator says, then its content, then the hardware.
+"""Names the LUN of a device: by a given name, else by its content, else by its hardware.
 
 Besides disks, these have a name of their own:
 
@@ -20,9 +20,9 @@ from pathlib import Path
 
 from enforcer.storage import sysfs
 from enforcer.storage.identity import hardware, names
-from enforcer.storage.identity.hardware import GivenNames, Hardware
-from enforcer.storage.identity.same_names import SameNames, in_this_machine
-from enforcer.storage.identity.stack import Kind, Layer
+from enforcer.storage.identity.hardware import DiskIdentity, GivenNames
+from enforcer.storage.identity.same_names import DuplicateNames, is_machine_local
+from enforcer.storage.identity.stack import DeviceLayer, LayerKind
 
 _VOLUME = re.compile(r"\.\./resources/(?P<resource>.+)/volumes/(?P<volume>\d+)", re.DOTALL)
 
@@ -32,50 +32,53 @@ class DiskNames:
 
     def __init__(self, root: Path, node: str, given: GivenNames | None) -> None:
         self._root, self._node, self._given = root, node, given
-        self._same = SameNames(root)
+        self._same = DuplicateNames(root)
         self.by_content: Mapping[str, str] = {}  # the hardware's name of a disk -> the one that nodes have agreed on
 
-    def look_again(self) -> None:
-        """All disks are about to be looked at."""
-        self._same.look_again()
+    def start_scan(self) -> None:
+        """Prepare for a new scan of all disks."""
+        self._same.request_rescan()
 
-    def learn(self) -> bool:
+    def refresh(self) -> bool:
         """Find out which disks have a given name. True if that has changed. Not for an event loop."""
-        return self._given is not None and self._given.learn()
+        return self._given is not None and self._given.refresh()
 
-    def of(self, layer: Layer) -> Hardware:
-        """What the device is called. Never raises."""
-        found = self._ask(layer)
+    def identify(self, layer: DeviceLayer) -> DiskIdentity:
+        """Return the identity of the device. Never raises."""
+        found = self._identify_hardware(layer)
         try:
             if given := self._given.name_of(layer.directory, layer.dev) if self._given and not layer.dm_uuid else None:
                 found = hardware.with_given_name(found, given)
-            elif layer.kind is Kind.DISK and (why := self._same.trouble(layer.directory, found)):
-                elsewhere = not in_this_machine(layer.directory, found)
-                found = hardware.without_name(found, layer.name, self._node, why, elsewhere=elsewhere)
+            elif layer.kind is LayerKind.DISK and (why := self._same.describe_conflict(layer.directory, found)):
+                elsewhere = not is_machine_local(layer.directory, found)
+                found = hardware.with_duplicate_identity(found, layer.name, self._node, why, elsewhere=elsewhere)
         except sysfs.Unreadable as error:
             # It may have another name besides. What the hardware says goes on to keep its lease, and is published.
             why = str(error)
-            late = isinstance(error, sysfs.Late)
+            late = isinstance(error, sysfs.NoAnswerYet)
             return replace(found, problem=found.problem or why, unidentified=found.unidentified or why, late=late)
         if not found.problem and (name := self.by_content.get(found.lun)):
             return hardware.with_name(found, name, "its content, which another node has too")
         return hardware.refuse_unidentified(found)
 
-    def _ask(self, layer: Layer) -> Hardware:
-        if layer.kind is Kind.DISK:
+    def _identify_hardware(self, layer: DeviceLayer) -> DiskIdentity:
+        if layer.kind is LayerKind.DISK:
             return hardware.identify(layer.directory, self._node)
-        if layer.kind is Kind.REPLICA:
-            return self._replica(layer)
-        if layer.kind is Kind.REMOTE:
+        if layer.kind is LayerKind.REPLICA:
+            return self._identify_drbd(layer)
+        if layer.kind is LayerKind.REMOTE:
             why = f"{layer.name} is a network block device, and the kernel does not say who else uses its storage"
-            return hardware.nameless(layer.name, self._node, why)
+            return hardware.unidentified_disk(layer.name, self._node, why)
         if layer.dm_uuid:
-            return Hardware("", problem=f"{layer.dm_name} has no path, and nobody can tell which LUN it led to")
+            return DiskIdentity("", problem=f"{layer.dm_name} has no path, and nobody can tell which LUN it led to")
         why = f"{layer.name} is a virtual device and the kernel does not say what is below"
-        return Hardware("", problem=f"{why}: {hardware.REMEDY}", unidentified=why)
+        return DiskIdentity("", problem=f"{why}: {hardware.REMEDY}", unidentified=why)
 
-    def _replica(self, layer: Layer) -> Hardware:
-        """The DRBD volume of this minor, from drbd_debugfs.c, which is alike in DRBD 8.4 and 9."""
+    def _identify_drbd(self, layer: DeviceLayer) -> DiskIdentity:
+        """Name the DRBD volume of this minor.
+
+        The source is drbd_debugfs.c, which is alike in DRBD 8.4 and 9.
+        """
         link = self._root / "sys/kernel/debug/drbd/minors" / str(layer.dev.minor)
         try:
             found = _VOLUME.fullmatch(sysfs.escape(os.fsencode(link.readlink())))
@@ -84,6 +87,6 @@ class DiskNames:
         if found is None:
             why = f"the kernel does not say which DRBD volume {layer.name} is"
             remedy = f"mount -t debugfs debugfs /sys/kernel/debug, or {hardware.REMEDY}"
-            return Hardware("", problem=f"{why}: {remedy}", unidentified=why)
+            return DiskIdentity("", problem=f"{why}: {remedy}", unidentified=why)
         name = names.lun_name("drbd", found["resource"], found["volume"])
-        return Hardware(name, named_by="resource and volume of DRBD")
+        return DiskIdentity(name, named_by="resource and volume of DRBD")

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Identities that makers ship with every piece, or that each machine counts for itself: they identify nothing.
+"""Recognises factory identities, which identify no single disk.
+
+Makers ship them with every piece, or each machine counts them for itself.
 
 A name made of such a value would be the same for two disks, or another on each node. The list holds what has been seen
 on machines; where each was seen stands beside it. What is missing here shows when one node has two disks of it.
@@ -46,7 +48,9 @@ _ANY = re.compile("|".join(f"(?:{pattern})" for pattern, _ in _SHIPPED), re.IGNO
 
 
 def shipped_with(value: str) -> str:
-    """Which disks all carry this value ("NVMe disks of VMware"), or "" if it is none of the known constants.
+    """Name the disks that all have this value, such as "NVMe disks of VMware".
+
+    Returns "" if it is none of the known constants.
 
     A T10 identifier holds vendor, model and serial number in one text: its last word counts too.
     """

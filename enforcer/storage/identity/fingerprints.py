@@ -28,13 +28,13 @@ from enforcer.storage.filesystems import clusterfs
 from enforcer.storage.identity import contents
 from enforcer.storage.identity.contents import HEAD_BYTES, Read
 from enforcer.storage.lvm import label, metadata
-from enforcer.storage.marks.marks import Damaged
+from enforcer.storage.marks.marks import DamagedMark
 from enforcer.storage.pools import nvlist
 from enforcer.storage.pools.labels import has_drbd_metadata, parse_label
 
-_MOST_VOLUMES = 16
-_MOST_LAYERS = 4
-_MOST_TEXT = 1 << 20  # bytes of LVM's metadata
+_MAX_VOLUMES = 16
+_MAX_LAYERS = 4
+_MAX_METADATA_BYTES = 1 << 20  # bytes of LVM's metadata
 _SECTOR = 512
 _SWAP = (4096 - 10, b"SWAPSPACE2")  # its header never changes, so two copies would look alike for ever
 #: All nodes write there by design: SBD, Oracle ASM and GFS2.
@@ -53,21 +53,21 @@ class Fingerprint(NamedTuple):
 
 def read_fingerprint(read: Read, size: int) -> Fingerprint:
     """Read a disk of ``size`` bytes. Raises OSError."""
-    reading = _Reading(read)
-    disk = _Area(reading.read, size)
+    reader = _DigestReader(read)
+    disk = _Area(reader.read, size)
     head = disk.read(0, HEAD_BYTES)
     parts = [disk.part(*place) for place in contents.partitions(head, disk.read)]
     uuids = set[str]()
     for area in (disk, *parts):
         first = head if area is disk else area.read(0, HEAD_BYTES)
         arrays = [each.id for each in parse_label(area.read, area.size, PoolKind.MD).pools]
-        reading.has_stack |= bool(arrays)
+        reader.has_stack |= bool(arrays)
         uuids.update(_uuids(area, first, arrays))
-        reading.look_into(area, first, _MOST_LAYERS)
-    if reading.error is not None:
-        raise reading.error
-    digest = reading.digest.hexdigest()[:16]
-    return Fingerprint(short_hash(*sorted(uuids)) if uuids else "", digest, reading.left_out, reading.has_stack)
+        reader.read_changing_blocks(area, first, _MAX_LAYERS)
+    if reader.error is not None:
+        raise reader.error
+    digest = reader.digest.hexdigest()[:16]
+    return Fingerprint(short_hash(*sorted(uuids)) if uuids else "", digest, reader.left_out, reader.has_stack)
 
 
 class _Area(NamedTuple):
@@ -77,7 +77,7 @@ class _Area(NamedTuple):
     size: int
 
     def read(self, offset: int, length: int) -> bytes:
-        """Give zeros for all that lies outside."""
+        """Read bytes, with zeros for all that lies outside the area."""
         inside = min(length, self.size - offset)
         return (self.source(offset, inside) if offset >= 0 and inside > 0 else b"").ljust(length, b"\0")
 
@@ -85,8 +85,11 @@ class _Area(NamedTuple):
         return _Area(lambda offset, length: self.read(start + offset, length), min(size, self.size - start))
 
 
-class _Reading:
-    """Makes a digest of all that is read, apart from zeros. So it does not depend on the size of the disk."""
+class _DigestReader:
+    """Reads a disk, and digests all that it reads except trailing zeros.
+
+    So the digest does not depend on the size of the disk.
+    """
 
     def __init__(self, read: Read) -> None:
         self._read = read
@@ -106,17 +109,17 @@ class _Reading:
         self.digest.update(data.rstrip(b"\0"))
         return data
 
-    def look_into(self, area: _Area, head: bytes, layers: int) -> None:
+    def read_changing_blocks(self, area: _Area, head: bytes, layers: int) -> None:
         """Read what a use of the area changes beyond its head."""
         self.left_out |= any(head.startswith(magic, at) for at, magic in _WRITTEN_BY_ALL)
         self.left_out |= bool(clusterfs.ocfs2_uuid(head))
         self.left_out |= has_drbd_metadata(area.read, area.size)
         if head.startswith(b"XFSB"):
             _find_log_head(area, head)
-        for inner in self._inner(area, head) if layers else ():
-            self.look_into(inner, inner.read(0, HEAD_BYTES), layers - 1)
+        for inner in self._inner_areas(area, head) if layers else ():
+            self.read_changing_blocks(inner, inner.read(0, HEAD_BYTES), layers - 1)
 
-    def _inner(self, area: _Area, head: bytes) -> Iterator[_Area]:
+    def _inner_areas(self, area: _Area, head: bytes) -> Iterator[_Area]:
         for at in (0, 4096):
             if head.startswith(_MD_MAGIC, at):
                 yield area.part(struct.unpack_from("<Q", head, at + 128)[0] * _SECTOR, area.size)
@@ -124,20 +127,23 @@ class _Reading:
             yield area.part(struct.unpack_from(">I", head, 104)[0] * _SECTOR, area.size)
         elif head.startswith(b"LUKS\xba\xbe") and (data := _LUKS2_DATA.search(head)):
             yield area.part(int(data[1]), area.size)
-        if group := _group(area, head):
+        if group := _read_group(area, head):
             self.left_out |= "lvmlock" in group.volumes  # sanlock writes there on every node, for lvmlockd
             self.has_stack |= any(each.kind != "striped" or each.made_of for each in group.volumes.values())
             for _, volume in sorted(group.volumes.items()):
-                on_disk = _volume(area, volume, label.volume_uuid(head))
-                if on_disk is not None and self._volumes < _MOST_VOLUMES:
+                on_disk = _volume_area(area, volume, label.volume_uuid(head))
+                if on_disk is not None and self._volumes < _MAX_VOLUMES:
                     self._volumes += 1
                     yield on_disk
 
 
 def _uuids(area: _Area, head: bytes, arrays: list[str]) -> Iterator[str]:
-    """Name the filesystem, physical volume, LUKS container or pool. The members of one pool get different names."""
+    """Yield the ids of the filesystem, physical volume, LUKS container or pool.
+
+    The members of one pool get different ids.
+    """
     if not _is_only_swap(area, head):
-        yield from (mark.value for mark in contents.filesystems(head))
+        yield from (mark.value for mark in contents.filesystem_ids(head))
     if head.startswith(b"_BHRfS_M", 65536 + 64):
         yield head[65536 + 267 : 65536 + 283].hex()  # dev_item.uuid in struct btrfs_super_block
     if arrays:
@@ -151,9 +157,9 @@ def _uuids(area: _Area, head: bytes, arrays: list[str]) -> Iterator[str]:
 
 
 def _is_only_swap(area: _Area, head: bytes) -> bool:
-    """Tell whether it is swap, or a physical volume with nothing else."""
-    group = _group(area, head)
-    volumes = (_volume(area, each, label.volume_uuid(head)) for each in group.volumes.values()) if group else ()
+    """Return True for swap, or a physical volume that holds nothing else."""
+    group = _read_group(area, head)
+    volumes = (_volume_area(area, each, label.volume_uuid(head)) for each in group.volumes.values()) if group else ()
     on_disk = [*filter(None, volumes)] or [area]
     return all(each.read(0, 4096).startswith(_SWAP[1], _SWAP[0]) for each in on_disk)
 
@@ -177,16 +183,19 @@ def _find_log_head(area: _Area, superblock: bytes) -> None:
     log.read(max(0, beyond * _SECTOR - 32768), 32768)  # the last records have the times of the last changes
 
 
-def _group(area: _Area, head: bytes) -> metadata.Group | None:
-    with contextlib.suppress(Damaged, metadata.BadMetadata):
-        for start, size in (label.areas(head) or ())[:1]:
-            for slot in label.slots(start, size, area.read)[:1]:
-                return metadata.parse(slot.text(area.read, _MOST_TEXT))
+def _read_group(area: _Area, head: bytes) -> metadata.VolumeGroupMetadata | None:
+    with contextlib.suppress(DamagedMark, metadata.BadMetadata):
+        for start, size in (label.metadata_areas(head) or ())[:1]:
+            for slot in label.read_slots(start, size, area.read)[:1]:
+                return metadata.parse(slot.read_text(area.read, _MAX_METADATA_BYTES))
     return None
 
 
-def _volume(disk: _Area, volume: metadata.Volume, uuid: str) -> _Area | None:
-    """Map the stretches of a volume that lie on this disk. A stripe is read as if it were the whole stretch."""
+def _volume_area(disk: _Area, volume: metadata.Volume, uuid: str) -> _Area | None:
+    """Map the segments of a volume that lie on this disk.
+
+    A stripe is read as if it were the whole segment.
+    """
     stretches = [
         (each.start * _SECTOR, disk.part(first * _SECTOR, each.length // each.stripes * _SECTOR))
         for each in volume.segments

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which LUN a disk is, and over what wire it is reached, from what the hardware says of itself.
+"""Identifies the LUN and the transport of a disk, from what its hardware reports.
 
 The first of the disk's ``candidates`` that is no constant names it: the name must be the same on every node. Where a
 better identity exists but could not be read, no weaker one is taken; the disk gets a problem instead. The same holds
@@ -22,34 +22,36 @@ from typing import Protocol
 
 from enforcer.model.disks.resource import GIVE_A_NAME, DevNum
 from enforcer.storage.identity import candidates, names, vpd
-from enforcer.storage.identity.candidates import Report
+from enforcer.storage.identity.candidates import IdentityReport
 from enforcer.storage.sysfs import Unreadable, children, read_text, real_path
 
 LOCAL = candidates.LOCAL
 REMEDY = GIVE_A_NAME
 #: Vendors of disks whose SAS wire is emulated, and that show no page 83h unless somebody asks for it.
 _EMULATED = ("VBOX", "VMware", "QEMU")
-_WIRE = re.compile(r"/(?:(?P<iscsi>session\d+/)|(?P<fc>rport-)|(?P<sas>end_device-))")
+_TRANSPORT_IN_PATH = re.compile(r"/(?:(?P<iscsi>session\d+/)|(?P<fc>rport-)|(?P<sas>end_device-))")
 
 
 class GivenNames(Protocol):
     """Names that an administrator gave to devices of this cluster."""
 
     def name_of(self, disk: Path, dev: DevNum) -> tuple[str, str] | None:
-        """The name, and where it was given ("/etc/enforcer/enforcer.toml:12"), or None. Raises Unreadable.
+        """Return the name, and where it was given ("/etc/enforcer/enforcer.toml:12"), or None.
+
+        Raises Unreadable.
 
         ``disk`` is the real sysfs directory of the device.
         """
 
-    def learn(self) -> bool:
-        """Look at the disks that were asked for and are not known yet. True if an answer is another one now.
+    def refresh(self) -> bool:
+        """Read the disks that were asked for and are not known yet. True if an answer has changed.
 
         It takes as long as the disks do: not for an event loop.
         """
 
 
 @dataclass(frozen=True, slots=True)
-class Hardware:
+class DiskIdentity:
     """A disk's identity. With a ``problem``, ``lun`` is empty or not the whole truth.
 
     Then ``unidentified`` is set if the name that an administrator gives would settle it.
@@ -67,46 +69,54 @@ class Hardware:
     late: bool = False  # it has a problem because the disk has not answered yet
 
 
-def identify(disk: Path, node: str) -> Hardware:
-    """Identity of the whole disk with the (real) sysfs directory ``disk``. Never raises for bad contents."""
+def identify(disk: Path, node: str) -> DiskIdentity:
+    """Identify the whole disk with the real sysfs directory ``disk``.
+
+    It never raises for bad contents.
+    """
     attached_by = LOCAL
     try:
         attached_by = transport(disk)
         report = candidates.read(disk, attached_by)
-        attached_by = report.wire or attached_by
+        attached_by = report.transport or attached_by
         found = _choose(disk, report, attached_by)
         if found is not None:
             return found
         if attached_by == "sas" and read_text(f"{disk}/device/vendor") in _EMULATED:
             attached_by = LOCAL
     except (Unreadable, vpd.VpdError) as error:
-        return Hardware("", attached_by=attached_by, problem=f"identity of {disk.name} is unreadable: {error}")
+        return DiskIdentity("", attached_by=attached_by, problem=f"identity of {disk.name} is unreadable: {error}")
     wire = f"is attached by {attached_by} and " if attached_by != LOCAL else ""
     if not report.candidates:
-        return nameless(disk.name, node, f"{disk.name} {wire}reports no identity", attached_by=attached_by)
+        return unidentified_disk(disk.name, node, f"{disk.name} {wire}reports no identity", attached_by=attached_by)
     first = report.candidates[0]
     why = f'{disk.name} {wire}reports no identity but "{first.value}", which all {first.shipped_with} have'
-    return nameless(disk.name, node, why, report=report, attached_by=attached_by)
+    return unidentified_disk(disk.name, node, why, report=report, attached_by=attached_by)
 
 
-def _choose(disk: Path, report: Report, attached_by: str) -> Hardware | None:
+def _choose(disk: Path, report: IdentityReport, attached_by: str) -> DiskIdentity | None:
     real = next((each for each in report.candidates if not each.shipped_with), None)
     if real is None:
         return None
-    return Hardware(
+    return DiskIdentity(
         real.name,
         tuple(each.name for each in report.candidates if each is not real),
         report.serial,
         attached_by,
         named_by=real.source,
-        former=tuple(name for name in (report.former, report.as_virtio) if name and name != real.name),
+        former=tuple(name for name in (report.former, report.virtio_name) if name and name != real.name),
     )
 
 
-def nameless(name: str, node: str, why: str, *, report: Report | None = None, attached_by: str = LOCAL) -> Hardware:
-    """A disk that no other node can know by the same name. What it says of itself stays, for rules that speak of it."""
-    report = report or Report()
-    return Hardware(
+def unidentified_disk(
+    name: str, node: str, why: str, *, report: IdentityReport | None = None, attached_by: str = LOCAL
+) -> DiskIdentity:
+    """Return the identity of a disk that no other node can know by the same name.
+
+    The names that it reports stay as aliases, for rules that use them.
+    """
+    report = report or IdentityReport()
+    return DiskIdentity(
         names.node_name(node, name),
         tuple(each.name for each in report.candidates),
         report.serial,
@@ -116,8 +126,10 @@ def nameless(name: str, node: str, why: str, *, report: Report | None = None, at
     )
 
 
-def with_given_name(disk: Hardware, given: tuple[str, str] | None) -> Hardware:
-    """The disk under the name that an administrator gave it. What its hardware says stays as aliases.
+def with_given_name(disk: DiskIdentity, given: tuple[str, str] | None) -> DiskIdentity:
+    """Return the identity under the name that an administrator gave the disk.
+
+    The hardware's names stay as aliases.
 
     A problem stays, unless it is that the disk has no name: rules may speak of a name that could not be read.
     """
@@ -126,8 +138,8 @@ def with_given_name(disk: Hardware, given: tuple[str, str] | None) -> Hardware:
     return with_name(disk, names.lun_name("given", given[0]), given[1])
 
 
-def with_name(disk: Hardware, lun: str, where: str) -> Hardware:
-    """Put a name before those of the hardware. ``where``: what it was made from, for people."""
+def with_name(disk: DiskIdentity, lun: str, where: str) -> DiskIdentity:
+    """Put a name before those of the hardware. ``where`` describes its source, for people."""
     before = (disk.lun,) if disk.lun else ()
     return replace(
         disk,
@@ -141,8 +153,8 @@ def with_name(disk: Hardware, lun: str, where: str) -> Hardware:
     )
 
 
-def without_name(disk: Hardware, name: str, node: str, why: str, *, elsewhere: bool) -> Hardware:
-    """The disk ``name`` after it turned out that its identity is not its own.
+def with_duplicate_identity(disk: DiskIdentity, name: str, node: str, why: str, *, elsewhere: bool) -> DiskIdentity:
+    """Return the identity of the disk ``name``, whose reported identity is not its own.
 
     ``elsewhere``: other machines may have the same disk. Then it keeps the name, and shares its lease with the other
     disks of that name. Without it, nothing would show that two nodes have the disk, and both could use it.
@@ -159,36 +171,42 @@ def without_name(disk: Hardware, name: str, node: str, why: str, *, elsewhere: b
     )
 
 
-def refuse_unidentified(disk: Hardware) -> Hardware:
-    """The disk with a problem if it lies on a fabric, where other nodes see it too, and has no name they would know."""
+def refuse_unidentified(disk: DiskIdentity) -> DiskIdentity:
+    """Add a problem to a disk on a fabric that has no name which other nodes would know.
+
+    They see the disk too.
+    """
     if disk.problem or disk.attached_by == LOCAL or not names.is_node_only(disk.lun):
         return disk
     return replace(disk, lun="", problem=f"{disk.unidentified}: {REMEDY}")
 
 
 def transport(disk: Path) -> str:
-    """``iscsi``, ``fc``, ``sas``, ``nvme-fabrics``, ``rbd`` or ``local``, from the path of the device. Raises
-    Unreadable.
+    """Return the transport of a disk, from the path of its device.
+
+    It is ``iscsi``, ``fc``, ``sas``, ``nvme-fabrics``, ``rbd`` or ``local``. Raises Unreadable.
 
     The names of the directories are those of the transport classes: ``session1`` (scsi_transport_iscsi.c),
     ``rport-3:0-1`` (scsi_transport_fc.c), ``end_device-0:0`` (scsi_transport_sas.c).
     """
-    if wire := _WIRE.search(f"{real_path(disk)}/"):
+    if wire := _TRANSPORT_IN_PATH.search(f"{real_path(disk)}/"):
         return str(wire.lastgroup)
     if not disk.name.startswith("nvme"):
         return "rbd" if re.fullmatch(r"rbd\d+", disk.name) else LOCAL
-    return "nvme-fabrics" if _nvme_wires(disk) & {"tcp", "rdma", "fc", "loop"} else LOCAL
+    return "nvme-fabrics" if _nvme_transports(disk) & {"tcp", "rdma", "fc", "loop"} else LOCAL
 
 
 def lacks_controller(disk: Path) -> bool:
-    """True for an NVMe multipath head whose controllers have all gone. Raises Unreadable."""
-    return "nvme-subsystem" in disk.parts and not any(_nvme_wires(disk))
+    """Return True for an NVMe multipath head whose controllers have all gone. Raises Unreadable."""
+    return "nvme-subsystem" in disk.parts and not any(_nvme_transports(disk))
 
 
-def _nvme_wires(disk: Path) -> set[str | None]:
+def _nvme_transports(disk: Path) -> set[str | None]:
     controller = disk / "device"
     # Without native multipath "device" is the controller; with it, the subsystem, which links its
     # controllers.
-    wires = {read_text(f"{controller}/transport")}
-    wires |= {read_text(controller / name / "transport") for name in children(controller) if name.startswith("nvme")}
-    return wires
+    transports = {read_text(f"{controller}/transport")}
+    transports |= {
+        read_text(controller / name / "transport") for name in children(controller) if name.startswith("nvme")
+    }
+    return transports

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How hardware identities and device-mapper names are spelt in resource names and rule masks.
+"""The spelling of hardware identities and device-mapper names in resource names and globs.
 
-A LUN name is a key in the cluster's store and must come out the same, byte for byte, on every node, whatever
-kernel and locale it runs. Hence one alphabet, ``[A-Za-z0-9._:-]``, everything else ``%XX``, no slash (a slash
-parts the LUN from what lies in it), at most ``LIMIT`` characters. The prefix says which kind of identity it
-is, so that a serial number which somebody chose can never spell another kind's name.
+A LUN name is a key in the cluster's store and must come out the same, byte for byte, on every node, whatever kernel and
+locale it runs. Hence one alphabet, ``[A-Za-z0-9._:-]``, everything else ``%XX``, no slash (a slash parts the LUN from
+what lies in it), at most ``LIMIT`` characters. The prefix says which kind of identity it is, so that a serial number
+which somebody chose can never spell another kind's name.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ _PART_UUID = re.compile(r"part(?P<number>[0-9]{1,4})-(?P<rest>.+)", re.DOTALL)
 
 
 def sanitise(text: str) -> str:
-    """One component in the alphabet of names. ``%XX`` that ``sysfs.escape`` made stays as it is.
+    """Convert one component to the alphabet of names.
+
+    ``%XX`` that ``sysfs.escape`` made stays as it is.
 
     Runs of blanks become one underscore, as in udev's ``ID_SERIAL``.
     """
@@ -45,10 +47,9 @@ def sanitise(text: str) -> str:
 
 
 def lun_name(kind: str, *parts: str) -> str:
-    """``kind-part_part``, sanitised and bounded.
+    """Build the name ``kind-part_part``, sanitised and limited in length.
 
-    >>> lun_name("scsi", "QEMU", "QEMU HARDDISK", "a/b")
-    'scsi-QEMU_QEMU_HARDDISK_a%2Fb'
+    >>> lun_name("scsi", "QEMU", "QEMU HARDDISK", "a/b") 'scsi-QEMU_QEMU_HARDDISK_a%2Fb'
     """
     name = f"{kind}-" + "_".join(part for part in map(sanitise, parts) if part)
     if len(name) <= LIMIT:
@@ -58,17 +59,20 @@ def lun_name(kind: str, *parts: str) -> str:
 
 
 def node_name(node: str, device: str) -> str:
-    """The name of a disk that reports no identity: ``node-<node>:<kernel name>``."""
+    """Return the name of a disk that reports no identity: ``node-<node>:<kernel name>``."""
     return lun_name("node", f"{node}:{device}")
 
 
 def is_node_only(lun: str) -> bool:
-    """True if the name says nothing beyond this node: never publish it, never count it as multi-attached."""
+    """Return True if the name means nothing beyond this node.
+
+    Never publish such a name, and never count it as multi-attached.
+    """
     return lun.startswith(NODE_PREFIX)
 
 
 def usable_serial(serial: str | None) -> str:
-    """The serial number, or "" if it is one that says nothing (absent, blank, all zeros or dashes)."""
+    """Return the serial number, or "" if it is absent, blank, or all zeros or dashes."""
     serial = (serial or "").strip()
     return "" if not serial.strip("0-_. ") else serial
 
@@ -93,12 +97,11 @@ def _lvm_uuid(uuid: str) -> LvmUuid | None:
 
 
 def lvm_names(name: str) -> tuple[str, str, str] | None:
-    """VG, LV and layer out of a dm name, or None.
+    """Split a dm name into VG, LV and layer, or return None.
 
     LVM2 doubles the dashes inside a name and parts the names with single ones (dm_split_lvm_name in libdm).
 
-    >>> lvm_names("vg--a-lv--b-real")
-    ('vg-a', 'lv-b', 'real')
+    >>> lvm_names("vg--a-lv--b-real") ('vg-a', 'lv-b', 'real')
     """
     parts = [part.replace("\0", "-") for part in name.replace("--", "\0").split("-")]
     if len(parts) < 2 or not parts[0] or not parts[1]:
@@ -107,12 +110,15 @@ def lvm_names(name: str) -> tuple[str, str, str] | None:
 
 
 def is_leg(volume: str) -> bool:
-    """Tell whether this is the name of a leg of LVM's RAID or of its old type mirror. Those of pvmove do not count."""
+    """Return True for the name of a leg of LVM's RAID or of its old type mirror.
+
+    Those of pvmove do not count.
+    """
     return _LEG.fullmatch(volume) is not None
 
 
-def of_map(name: str, uuid: str) -> list[str]:
-    """The names by which a rule can mean a device-mapper map."""
+def map_aliases(name: str, uuid: str) -> list[str]:
+    """List the names by which a rule can refer to a device-mapper map."""
     found = [f"dm:{name}", f"/dev/mapper/{name}"]
     if lvm_uuid(uuid) and (lvm := lvm_names(name)):
         vg, lv, hidden = lvm
@@ -123,11 +129,17 @@ def of_map(name: str, uuid: str) -> list[str]:
 
 
 def is_multipath(uuid: str) -> bool:
-    """True for the uuid that multipath-tools give their maps (UUID_PREFIX in libmultipath/devmapper.c)."""
+    """Return True for a uuid that multipath-tools give their maps.
+
+    See UUID_PREFIX in libmultipath/devmapper.c.
+    """
     return uuid.startswith("mpath-")
 
 
 def kpartx_part(uuid: str) -> tuple[int, str] | None:
-    """Partition number and uuid of the whole, for a map that kpartx made (``part1-mpath-...``), or None."""
+    """Return the partition number and the whole disk's uuid for a map of kpartx, or None.
+
+    Its uuid is like ``part1-mpath-...``.
+    """
     match = _PART_UUID.fullmatch(uuid)
     return (int(match["number"]), match["rest"]) if match else None

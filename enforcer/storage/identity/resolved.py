@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What ``resolve.py`` knows of a device while it walks down a stack."""
+"""The intermediate result for one device, while ``Identities`` walks down a stack."""
 
 from __future__ import annotations
 
@@ -10,17 +10,20 @@ from typing import NamedTuple
 from enforcer.model.disks.extents import Extents
 from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, DevNum, ResourceId
 from enforcer.storage.identity import hardware
-from enforcer.storage.identity.stack import Layer
+from enforcer.storage.identity.stack import DeviceLayer
 
 
-class Resolved(NamedTuple):
-    """One device, resolved with everything below it. A frozen dataclass takes much longer to make and to copy."""
+class ResolvedLayer(NamedTuple):
+    """One device, resolved with everything below it.
 
-    layer: Layer | None
+    It is a named tuple, because a frozen dataclass takes much longer to make and to copy.
+    """
+
+    layer: DeviceLayer | None
     resources: frozenset[ResourceId] = frozenset()
     below: tuple[DevNum, ...] = ()
     serials: tuple[str, ...] = ()
-    also: tuple[str, ...] = ()
+    other_names: tuple[str, ...] = ()
     attached_by: str = hardware.LOCAL
     problem: str = ""
     named_by: str = ""
@@ -31,8 +34,8 @@ class Resolved(NamedTuple):
     backing: tuple[tuple[str, str], ...] = ()  # LUN, and one that it is made of
     start: int | None = None  # as in ``Device``
     extents: Mapping[ResourceId, Extents] = MappingProxyType({})  # of ``resources`` and ``former``
-    writes: bool = False  # by itself, right on a disk
-    disk: hardware.Hardware | None = None  # of a device that names a LUN
+    writes_by_itself: bool = False  # by itself, right on a disk
+    disk: hardware.DiskIdentity | None = None  # of a device that names a LUN
     lun_unknown: bool = False  # as in ``Device``
     transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
     missing: str = ""  # says which disk below has vanished. Unlike ``problem``, a mirror does not inherit it

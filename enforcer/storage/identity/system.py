@@ -40,13 +40,13 @@ from enforcer.storage.sysfs import Unreadable
 T = TypeVar("T")
 
 
-class _Reason(StrEnum):
-    """The reasons that decisions go by. All others are only shown."""
+class _SystemReason(StrEnum):
+    """The reasons that decisions depend on. All others are only shown."""
 
     SWAP = "holds active swap"
 
 
-SWAP: str = _Reason.SWAP
+SWAP: str = _SystemReason.SWAP
 _LAYERS = frozenset({b"lowerdir", b"lowerdir+", b"upperdir", b"workdir", b"datadir+"})
 _MAX_NESTING = 8
 
@@ -57,7 +57,10 @@ _SHOULD_HAVE_DEVICES = frozenset({"btrfs", "bcachefs", "zfs", "autofs"})
 
 @dataclass(frozen=True, slots=True)
 class SystemDevices:
-    """``reasons``: device -> "holds /usr". ``unresolved``: sentences on what could not be found out."""
+    """The system devices that a search has found.
+
+    ``reasons`` maps each to a clause such as "holds /usr". ``unresolved`` has sentences on what could not be found out.
+    """
 
     reasons: dict[DevNum, str] = field(default_factory=dict)
     unresolved: tuple[str, ...] = ()
@@ -70,19 +73,22 @@ def system_devices(
     device_of: Callable[[bytes], DevNum] | None = None,
     guarded: Callable[[DevNum], bool] = lambda _: False,
 ) -> SystemDevices:
-    """Find them. ``keep`` are state, log and run directories and the paths, or the device, of a local store member.
+    """Find the devices that the node itself stands on.
 
-    ``guarded`` tells of a device that swap was switched on on it under the guard's eyes.
-    ``device_of`` tells st_dev of a path (default: a look below the root). Paths that do not exist are passed
-    over. Never raises: what cannot be told stands in ``unresolved``.
+    ``keep`` has the state, log and run directories, and the paths, or the device, of a local store member. ``guarded``
+    returns True for a device whose swap was switched on under the guard. ``device_of`` returns st_dev of a path; the
+    default is a stat below the root. Paths that do not exist are skipped. It never raises: what cannot be determined is
+    listed in ``unresolved``.
     """
-    return _Search(identities, device_of, guarded, SystemPools(DiskAccess(root=identities.root))).run(
+    return _SystemDeviceSearch(identities, device_of, guarded, SystemPools(DiskAccess(root=identities.root))).run(
         [*SYSTEM_PATHS, *map(str, keep)]
     )
 
 
-class SystemSearch:
-    """Calls :func:`system_devices`, but only if its result may have changed. One thread at a time may call it.
+class CachedSystemSearch:
+    """Calls :func:`system_devices`, but only if its result may have changed.
+
+    Only one thread at a time may call it.
 
     No event tells of a link that leads elsewhere, or of a new member of an array. So each call repeats the few readings
     of the last search, and compares them.
@@ -93,19 +99,22 @@ class SystemSearch:
     ) -> None:
         self._identities, self._paths = identities, [*SYSTEM_PATHS, *map(str, keep)]
         self._pools = SystemPools(disks or DiskAccess(root=identities.root))
-        self._last: tuple[_Readings, SystemDevices] | None = None
+        self._last: tuple[_ReadCache, SystemDevices] | None = None
 
     def __call__(self, *, guarded: Callable[[DevNum], bool]) -> SystemDevices:
-        """Like a search, it asks ``guarded`` about all active swap, and about no other device."""
-        if self._last is not None and not self._last[1].unresolved and self._last[0].still_true():
+        """Return the system devices, and search again if needed.
+
+        Like a search, it asks ``guarded`` about all active swap, and about no other device.
+        """
+        if self._last is not None and not self._last[1].unresolved and self._last[0].is_unchanged():
             return self._last[1]
-        search = _Search(self._identities, None, guarded, self._pools)
+        search = _SystemDeviceSearch(self._identities, None, guarded, self._pools)
         self._last = search.read, search.run(self._paths)
         return self._last[1]
 
 
-class _Readings:
-    """Makes each reading of a search once, and keeps its result."""
+class _ReadCache:
+    """Makes each read of a search once, and keeps its result."""
 
     def __init__(self) -> None:
         self._results: dict[tuple[Callable[..., object], tuple[object, ...]], object] = {}
@@ -115,15 +124,18 @@ class _Readings:
             self._results[read, arguments] = read(*arguments)
         return cast(T, self._results[read, arguments])
 
-    def still_true(self) -> bool:
-        """Repeat them in their order, up to the first difference: a later one may depend on an earlier one."""
+    def is_unchanged(self) -> bool:
+        """Repeat the reads, and return True if all results are the same.
+
+        It keeps their order and stops at the first difference, because a later one may depend on an earlier one.
+        """
         try:
             return all(read(*arguments) == result for (read, arguments), result in self._results.items())
         except (OSError, ValueError, Unreadable):
             return False
 
 
-class _Search:
+class _SystemDeviceSearch:
     def __init__(
         self,
         identities: Identities,
@@ -135,44 +147,44 @@ class _Search:
         self._pools = pools
         self._root = identities.root
         self._device_of = device_of or self._stat_dev
-        self.read = _Readings()
-        self._mounts = mounts.parse(self.read(_content, self._root / "proc/self/mountinfo"))
+        self.read = _ReadCache()
+        self._mounts = mounts.parse(self.read(_read_or_empty, self._root / "proc/self/mountinfo"))
         self._reasons: dict[DevNum, str] = {}
         self._unresolved: list[str] = []
 
     def run(self, paths: list[str]) -> SystemDevices:
         for path in paths:
-            if found := self._node(os.fsencode(path)):
+            if found := self._device_at(os.fsencode(path)):
                 self._add(found, f"is {path}")
             else:
-                self._hold(os.fsencode(path), f"holds {path}", 0)
+                self._add_devices_below(os.fsencode(path), f"holds {path}", 0)
         try:
             swaps = self.read(mounts.swaps, self._root)
         except Unreadable as error:
             self._unresolved.append(str(error))
             swaps = ()
         for path_ in swaps:
-            found = self._node(path_)
+            found = self._device_at(path_)
             if found:
                 self._add(found, SWAP)
             else:
-                self._hold(path_, SWAP, 0)  # a swap file
+                self._add_devices_below(path_, SWAP, 0)  # a swap file
         return SystemDevices(self._reasons, tuple(dict.fromkeys(self._unresolved)))
 
-    def _node(self, path: bytes) -> list[DevNum]:
-        """The device behind a path, as a list of one or none."""
+    def _device_at(self, path: bytes) -> list[DevNum]:
+        """Return the device behind a path, as a list of one or none."""
         with contextlib.suppress(OSError, ValueError):
-            if path.startswith(b"/") and (found := self.read(_numbers, below_root(self._root, path))):
+            if path.startswith(b"/") and (found := self.read(_stat_numbers, below_root(self._root, path))):
                 return [found[1]] if found[1] else []
         return []
 
     def _stat_dev(self, path: bytes) -> DevNum:
-        found = self.read(_numbers, below_root(self._root, path))
+        found = self.read(_stat_numbers, below_root(self._root, path))
         if found is None:
             raise FileNotFoundError(path)
         return found[0]
 
-    def _hold(self, path: bytes, reason: str, nesting: int) -> None:
+    def _add_devices_below(self, path: bytes, reason: str, nesting: int) -> None:
         try:
             dev = self._device_of(path)
         except (FileNotFoundError, NotADirectoryError):
@@ -182,10 +194,10 @@ class _Search:
             return
         if str(self._root) == "/":
             path = os.path.realpath(path)
-        mount = mounts.covering(self._mounts, path, dev)
+        mount = mounts.mount_containing(self._mounts, path, dev)
         if mount is None and not dev.major:
             # A btrfs subvolume has a number of its own, which mountinfo does not show.
-            mount = mounts.covering(self._mounts, path)
+            mount = mounts.mount_containing(self._mounts, path)
         devices = [dev] if dev.major else []
         if mount is not None:
             try:
@@ -200,7 +212,7 @@ class _Search:
             for key, value in mounts.split_options(mount.options):
                 if key in _LAYERS:
                     for layer in _split_layers(value) if key == b"lowerdir" else (value,):
-                        self._hold(layer, reason, nesting + 1)
+                        self._add_devices_below(layer, reason, nesting + 1)
         elif mount is None or mount.fstype in _SHOULD_HAVE_DEVICES:
             what = f" for {mount.fstype}" if mount is not None else ""
             self._unresolved.append(f"{reason}: no block device found{what}")
@@ -213,15 +225,18 @@ class _Search:
                 self._reasons.setdefault(each, reason)
 
 
-def _content(file: Path) -> bytes:
+def _read_or_empty(file: Path) -> bytes:
     try:
         return content(str(file))
     except OSError:
         return b""
 
 
-def _numbers(path: Path) -> tuple[DevNum, DevNum | None] | None:
-    """The filesystem of a path, and the device if it is a node. None if there is no such path. Raises OSError."""
+def _stat_numbers(path: Path) -> tuple[DevNum, DevNum | None] | None:
+    """Return the filesystem of a path, and the device if it is a node.
+
+    Returns None if there is no such path. Raises OSError.
+    """
     try:
         info = cached_stat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -230,6 +245,9 @@ def _numbers(path: Path) -> tuple[DevNum, DevNum | None] | None:
 
 
 def _split_layers(value: bytes) -> tuple[bytes, ...]:
-    """Overlayfs parts lower layers with ":" and data-only ones with "::"; a colon in a path is "\\:"."""
+    """Split the lower layers of an overlay.
+
+    Overlayfs separates them with ":", and data-only ones with "::". A colon in a path has a backslash before it.
+    """
     parts = value.replace(b"\\\\", b"\0").replace(b"\\:", b"\1").split(b":")
     return tuple(part.replace(b"\1", b":").replace(b"\0", b"\\") for part in parts if part)

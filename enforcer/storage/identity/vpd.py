@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""SCSI vital product data: who a logical unit says that it is.
+"""Parses SCSI vital product data, in which a logical unit reports its identity.
 
-Source of the formats: SPC-4 7.8.5 (Device Identification, page 83h) and 7.8.17 (Unit Serial Number, page
-80h). The kernel hands out the raw pages as ``device/vpd_pg83`` and ``device/vpd_pg80``
-(drivers/scsi/scsi_sysfs.c) and its own choice as ``device/wwid`` (scsi_vpd_lun_id in
-drivers/scsi/scsi_lib.c). The raw page is preferred: kernels have changed how they choose, and every node must
-choose alike. Ties are broken by value, not by place in the page, because controllers of one array have been
-seen to list the same designators in different order.
+Source of the formats: SPC-4 7.8.5 (Device Identification, page 83h) and 7.8.17 (Unit Serial Number, page 80h). The
+kernel hands out the raw pages as ``device/vpd_pg83`` and ``device/vpd_pg80`` (drivers/scsi/scsi_sysfs.c) and its own
+choice as ``device/wwid`` (scsi_vpd_lun_id in drivers/scsi/scsi_lib.c). The raw page is preferred: kernels have changed
+how they choose, and every node must choose alike. Ties are broken by value, not by place in the page, because
+controllers of one array have been seen to list the same designators in different order.
 """
 
 from __future__ import annotations
@@ -17,15 +16,15 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from enforcer.storage.identity import names
-from enforcer.storage.sysfs import clean
+from enforcer.storage.sysfs import clean_text
 from enforcer.util.errors import EnforcerError
 
 
 class VpdError(EnforcerError):
-    """A page is not what the standard says; no identity may be guessed from it."""
+    """A page does not follow the standard, so no identity may be guessed from it."""
 
 
-class Kind(StrEnum):
+class DesignatorKind(StrEnum):
     """Designator types that identify a logical unit world-wide, or nearly."""
 
     NAA = "naa"
@@ -37,24 +36,27 @@ class Kind(StrEnum):
 class Designator(NamedTuple):
     """One designator of the logical unit. ``value``: lower-case hex for NAA and EUI, else escaped text."""
 
-    kind: Kind
+    kind: DesignatorKind
     value: str
 
     @property
     def rank(self) -> int:
-        """Smaller is better: the longer and the less left to the administrator, the earlier."""
-        if self.kind is Kind.NAA:
+        """The order of preference, smallest first.
+
+        Longer designators, and those less left to the administrator, come earlier.
+        """
+        if self.kind is DesignatorKind.NAA:
             return {"6": 0, "5": 3, "2": 4}.get(self.value[0], 8)
-        if self.kind is Kind.EUI:
+        if self.kind is DesignatorKind.EUI:
             return {32: 1, 24: 2}.get(len(self.value), 5)
-        return 6 if self.kind is Kind.NAME else 7
+        return 6 if self.kind is DesignatorKind.NAME else 7
 
     @property
     def lun_name(self) -> str:
         """The canonical name that this designator gives."""
-        if self.kind is Kind.NAA:
+        if self.kind is DesignatorKind.NAA:
             return f"wwn-0x{self.value}"
-        if self.kind is Kind.EUI:
+        if self.kind is DesignatorKind.EUI:
             return f"eui-{self.value}"
         return names.lun_name("scsi", self.value)
 
@@ -62,12 +64,12 @@ class Designator(NamedTuple):
 _HEX = re.compile(r"[0-9a-f]+")
 
 
-def _hex(kind: Kind, value: str) -> Designator | None:
-    """A binary designator, or None if its length is wrong for its type or it is all zeros."""
+def _hex_designator(kind: DesignatorKind, value: str) -> Designator | None:
+    """Return a binary designator; None if its length is wrong for its type, or it is all zeros."""
     value = value.lower()
     if not _HEX.fullmatch(value) or not value.strip("0"):
         return None
-    if kind is Kind.NAA:
+    if kind is DesignatorKind.NAA:
         fits = len(value) == (32 if value[0] == "6" else 16) and value[0] in "2356"
     else:
         fits = len(value) in (16, 24, 32)
@@ -78,10 +80,10 @@ def parse_wwid(text: str) -> Designator | None:
     """Read a SCSI device's ``wwid`` or a SCSI name string: ``naa.``, ``eui.``, ``t10.`` or text."""
     kind, dot, value = text.partition(".")
     if dot and kind in ("naa", "eui"):
-        return _hex(Kind(kind), value)
+        return _hex_designator(DesignatorKind(kind), value)
     if dot and kind == "t10":
-        return Designator(Kind.T10, " ".join(value.split())) if names.usable_serial(value) else None
-    return Designator(Kind.NAME, " ".join(text.split())) if names.usable_serial(text) else None
+        return Designator(DesignatorKind.T10, " ".join(value.split())) if names.usable_serial(value) else None
+    return Designator(DesignatorKind.NAME, " ".join(text.split())) if names.usable_serial(text) else None
 
 
 def _payload(page: bytes, code: int) -> bytes:
@@ -94,10 +96,10 @@ def _payload(page: bytes, code: int) -> bytes:
 
 
 def parse_page83(page: bytes) -> tuple[Designator, ...]:
-    """The designators associated with the logical unit, best first, without doubles.
+    """Return the designators of the logical unit, best first, without duplicates.
 
-    Vendor-specific, relative-port, group and protocol-specific designators say nothing that is unique and are
-    left out. Raises VpdError if the page or a designator in it is cut short.
+    Vendor-specific, relative-port, group and protocol-specific designators say nothing that is unique and are left out.
+    Raises VpdError if the page or a designator in it is cut short.
     """
     return _designators(bytes(page))
 
@@ -117,18 +119,21 @@ def _designators(page: bytes) -> tuple[Designator, ...]:
             continue
         designator: Designator | None = None
         if type_ == 3:
-            designator = _hex(Kind.NAA, value.hex())
+            designator = _hex_designator(DesignatorKind.NAA, value.hex())
         elif type_ == 2:
-            designator = _hex(Kind.EUI, value.hex())
+            designator = _hex_designator(DesignatorKind.EUI, value.hex())
         elif type_ == 8:
-            designator = parse_wwid(clean(value))
+            designator = parse_wwid(clean_text(value))
         elif type_ == 1:
-            designator = parse_wwid("t10." + clean(value))
+            designator = parse_wwid("t10." + clean_text(value))
         if designator is not None:
             found.add(designator)
     return tuple(sorted(found, key=lambda each: (each.rank, each.value)))
 
 
-def parse_page80(page: bytes, most: int | None = None) -> str:
-    """The unit serial number, or its first ``most`` bytes, without padding, escaped. Raises VpdError if cut short."""
-    return clean(_payload(page, 0x80)[:most])
+def parse_page80(page: bytes, max_bytes: int | None = None) -> str:
+    """Return the unit serial number, or its first ``max_bytes``, unpadded and escaped.
+
+    Raises VpdError if the page is cut short.
+    """
+    return clean_text(_payload(page, 0x80)[:max_bytes])

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""LVM as its disks and its maps show it. No program of LVM is run for that."""
+"""Reads LVM's state from its disks and its maps, without running any LVM program."""

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which volumes a command line of LVM may remove or rebuild (lvm(8) and the pages of its commands). No I/O.
+"""Determines which volumes an LVM command line may remove or rebuild. No I/O.
+
+It follows lvm(8) and the pages of its commands.
 
 A line that is not understood whole may do that to all volumes.
 """
@@ -13,8 +15,8 @@ from functools import lru_cache
 
 from enforcer.storage.identity import names
 from enforcer.storage.lvm import options
-from enforcer.storage.lvm.metadata import Group, Volume
-from enforcer.storage.lvm.options import Line, NotUnderstood
+from enforcer.storage.lvm.metadata import Volume, VolumeGroupMetadata
+from enforcer.storage.lvm.options import LvmArguments, NotUnderstood
 
 _COMMAND = re.compile(
     r"lvm|lvpoll|[lp]v(ck|move|resize)|vg(cfgrestore|ck|export|import\w*|merge|split)"
@@ -34,13 +36,13 @@ _HARMLESS = frozenset(
 
 
 def is_command(name: str) -> bool:
-    """True for the name of a command of LVM that may change a group."""
+    """Return True for the name of an LVM command that may change a group."""
     return _COMMAND.fullmatch(name) is not None
 
 
 @dataclass(frozen=True, slots=True)
 class _Targets:
-    """What a line says that it removes or rebuilds."""
+    """The volumes and disks that a command line removes or rebuilds."""
 
     names: Sequence[str] = ()  # GROUP/VOLUME, or a word that may be either
     disks: Sequence[str] = ()  # paths: all volumes on them
@@ -48,19 +50,19 @@ class _Targets:
     backup: str = ""  # path: all volumes that are different in this file
     everything: bool = False
     scope: Sequence[str] = ()  # paths: it works only on the groups of these disks
-    doubt: str = ""  # the part of the line that is not understood
+    unparsed_part: str = ""  # the part of the line that is not understood
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
-    """One command line."""
+class LvmCommand:
+    """One command line of LVM."""
 
     name: str  # "lvm" for its shell, a script, or a command that is not known
     words: Sequence[str]  # after the name
 
     @classmethod
-    def of(cls, line: Sequence[str]) -> Command:
-        """``line``: with the program, which may be ``lvm`` itself."""
+    def parse(cls, line: Sequence[str]) -> LvmCommand:
+        """Parse a command line that starts with the program, which may be ``lvm`` itself."""
         name, *words = line or ["lvm"]
         name = name.rpartition("/")[2]
         if name == "dmeventd" or (name in _BACKGROUND and any(words)):
@@ -70,34 +72,37 @@ class Command:
             name, *words = words
         return cls(name if is_command(name) else "lvm", words)
 
-    def doubt(self) -> str:
-        """The command and the part of its line that is not understood, or ""."""
-        return self._targets().doubt
+    def unparsed_part(self) -> str:
+        """Return the command and the part of its line that is not understood, or ""."""
+        return self._targets().unparsed_part
 
-    def harmless(self) -> bool:
-        """True if it leaves all volumes alone, whatever the group is like."""
+    def is_harmless(self) -> bool:
+        """Return True if it leaves all volumes alone, whatever the group is like."""
         return self._targets() == _Targets()
 
-    def emptied(self) -> list[str]:
-        """The paths of the disks from which it takes all volumes."""
+    def emptied_disks(self) -> list[str]:
+        """Return the paths of the disks from which it takes all volumes."""
         return list(self._targets().disks)
 
     def scope(self) -> list[str]:
-        """The paths of disks, if it leaves all groups alone that have none of them."""
+        """Return the paths of disks, if it leaves all groups alone that have none of them."""
         return list(self._targets().scope)
 
-    def backup(self) -> str:
-        """The path of the file whose metadata it puts in the place of the group's, or ""."""
+    def backup_path(self) -> str:
+        """Return the path of the file whose metadata replaces the group's, or ""."""
         return self._targets().backup
 
-    def volumes(self, group: Group, emptied: Collection[str] = (), backup: Group | None = None) -> list[Volume]:
-        """The volumes of this group that it needs unused on other nodes.
+    def affected_volumes(
+        self, group: VolumeGroupMetadata, emptied: Collection[str] = (), backup: VolumeGroupMetadata | None = None
+    ) -> list[Volume]:
+        """Return the volumes of this group that must be unused on other nodes.
 
-        ``emptied``: the UUIDs of the disks of :meth:`emptied`. ``backup``: what the file of :meth:`backup` says.
+        ``emptied`` has the UUIDs of the disks of :meth:`emptied_disks`. ``backup`` is the group in the file of
+        :meth:`backup_path`.
         """
         targets, everything = self._targets(), list(group.volumes.values())
         if targets.backup:
-            return [volume for volume in everything if backup is None or not _same(volume, group, backup)]
+            return [volume for volume in everything if backup is None or not _is_same_in_backup(volume, group, backup)]
         if targets.everything or (group.name in targets.names and self.name != "lvcreate"):
             return everything
         wanted = (name.removeprefix(f"{group.name}/") for name in targets.names)
@@ -109,26 +114,26 @@ class Command:
         return list({volume.name: volume for volume in found}.values())
 
     def _targets(self) -> _Targets:
-        return _of_line(self.name, tuple(self.words))
+        return _targets_of_line(self.name, tuple(self.words))
 
 
 @lru_cache(maxsize=16)  # each open of a command asks several times
-def _of_line(command: str, words: tuple[str, ...]) -> _Targets:
+def _targets_of_line(command: str, words: tuple[str, ...]) -> _Targets:
     try:
         return _targets(command, options.split(command, words))
     except NotUnderstood as part:
-        return _Targets(everything=True, doubt=f"{command} {part}".strip())
+        return _Targets(everything=True, unparsed_part=f"{command} {part}".strip())
 
 
-def _targets(command: str, line: Line) -> _Targets:
-    """Raises NotUnderstood."""
+def _targets(command: str, line: LvmArguments) -> _Targets:
+    """Return the targets of a parsed command line. Raises NotUnderstood."""
     given, arguments = line
     grows = any(given.get(size, "").startswith("+") for size in ("size", "extents"))
     if command == "vgreduce" and given.keys() >= {"removemissing", "force"}:  # another node may still reach that disk
         raise NotUnderstood("--removemissing --force")
     if command == "pvchange" and "uuid" in given:
         scope = arguments if given.keys().isdisjoint({"all", "select"}) else ()
-        return _Targets(everything=True, scope=scope, doubt="pvchange -u")
+        return _Targets(everything=True, scope=scope, unparsed_part="pvchange -u")
     if command in _HARMLESS or (command == "lvresize" and grows):
         return _Targets()
     match command:
@@ -137,32 +142,32 @@ def _targets(command: str, line: Line) -> _Targets:
         case "lvchange" if "select" in given:
             raise NotUnderstood("--select")
         case "lvchange" | "lvremove" | "lvpoll":
-            return _Targets(_names(arguments), moving="abort" in given)
+            return _Targets(_parse_names(arguments), moving="abort" in given)
         case "lvconvert" | "lvcreate" | "lvreduce" | "lvresize":
-            return _Targets(_before_disks(command, line))
+            return _Targets(_names_before_disks(command, line))
         case "vgremove":
             return _Targets(everything=True)
-    return _of_disks(command, line)
+    return _targets_of_disk_command(command, line)
 
 
-def _of_disks(command: str, line: Line) -> _Targets:
-    """The commands that work on disks or whole groups. Raises NotUnderstood."""
+def _targets_of_disk_command(command: str, line: LvmArguments) -> _Targets:
+    """Return the targets of a command that works on disks or whole groups. Raises NotUnderstood."""
     given, arguments = line
     match command, list(arguments):
         case "pvmove", [_, *_] if given.get("name") and "abort" not in given:
-            return _Targets(_names([given["name"]]), scope=[_without_extents(word) for word in arguments])
+            return _Targets(_parse_names([given["name"]]), scope=[_without_extents(word) for word in arguments])
         case "pvmove", [source, *_] if "abort" not in given:
             return _Targets(disks=(_without_extents(source),))
         case "pvmove", _:
             return _Targets(moving=True)
         case "vgsplit", [_, _] if given.get("name"):
-            return _Targets(_names([given["name"]]))
+            return _Targets(_parse_names([given["name"]]))
         case "vgsplit", [_, _, *disks] if disks and "name" not in given:
             return _Targets(disks=disks)
         case "vgimportclone", [_, *_]:
             return _Targets(disks=arguments)
         case "vgmerge", [_, source]:
-            return _Targets(_names([source]))
+            return _Targets(_parse_names([source]))
         case "vgcfgrestore", _ if given.get("file"):
             return _Targets(backup=given["file"])
     raise NotUnderstood
@@ -172,27 +177,31 @@ def _without_extents(disk: str) -> str:
     return re.sub(r"(:[\d+-]*)+$", "", disk)
 
 
-def _before_disks(command: str, line: Line) -> tuple[str, ...]:
-    """The names in a line whose first argument is a volume or a group, and whose others may be disks."""
+def _names_before_disks(command: str, line: LvmArguments) -> tuple[str, ...]:
+    """Return the names in a line that starts with a volume or group, and may go on with disks."""
     given, arguments = line
     count = 1 if _MERGES.isdisjoint(given) else len(arguments)
-    first = _names(arguments[:count])
+    first = _parse_names(arguments[:count])
     if command == "lvcreate" and _ON_VOLUMES.isdisjoint(given) and _ON_DISKS.fullmatch(given.get("type", "linear")):
         first = tuple(name for name in first if "/" in name)  # a single word is the group, also if a volume is so named
-    others = (_name(word) for word in arguments[count:] if "/" in _name(word) or "/" not in word)  # not /dev/sda
-    return (*first, *filter(None, others), *_names([given[each] for each in _VOLUME_OPTIONS if given.get(each)]))
+    # Not /dev/sda.
+    others = (_parse_name(word) for word in arguments[count:] if "/" in _parse_name(word) or "/" not in word)
+    return (*first, *filter(None, others), *_parse_names([given[each] for each in _VOLUME_OPTIONS if given.get(each)]))
 
 
-def _names(words: Sequence[str]) -> tuple[str, ...]:
-    """Raises NotUnderstood for a tag, or any other word that is no name."""
+def _parse_names(words: Sequence[str]) -> tuple[str, ...]:
+    """Parse names. Raises NotUnderstood for a tag, or any other word that is no name."""
     for word in words:
-        if not _name(word):
+        if not _parse_name(word):
             raise NotUnderstood(word)
-    return tuple(map(_name, words))
+    return tuple(map(_parse_name, words))
 
 
-def _name(word: str) -> str:
-    """GROUP/VOLUME, or "" if it is no name. A single word is a group, or with LVM_VG_NAME a volume."""
+def _parse_name(word: str) -> str:
+    """Return GROUP/VOLUME, or "" if the word is no name.
+
+    A single word is a group, or with LVM_VG_NAME a volume.
+    """
     word = re.sub("/+", "/", word).rstrip("/")
     if word.startswith("/dev/mapper/"):
         word = word.removeprefix("/dev/mapper/")
@@ -201,8 +210,11 @@ def _name(word: str) -> str:
     return word if _NAME.fullmatch(word) else ""
 
 
-def _same(volume: Volume, group: Group, backup: Group) -> bool:
-    """True for a plain volume that the backup has on the same sectors. Other kinds have a state on the disks too."""
+def _is_same_in_backup(volume: Volume, group: VolumeGroupMetadata, backup: VolumeGroupMetadata) -> bool:
+    """Return True for a plain volume that the backup has on the same sectors.
+
+    Other kinds have a state on the disks too.
+    """
     before = backup.by_uuid.get(volume.uuid)
     if before is None or backup.uuid != group.uuid or before.name in backup.in_snapshots:
         return False

@@ -13,7 +13,7 @@ import zlib
 from functools import lru_cache
 from typing import NamedTuple
 
-from enforcer.storage.marks.marks import Damaged, Read
+from enforcer.storage.marks.marks import DamagedMark, Read
 from enforcer.util.escape import from_bytes
 
 MAX_AREAS = 4
@@ -24,8 +24,8 @@ _IGNORED = 1  # RAW_LOCN_IGNORED
 _INITIAL_CRC = 0xF597A6CF
 
 
-class Slot(NamedTuple):
-    """Where one text lies. All numbers but the checksum are bytes."""
+class MetadataSlot(NamedTuple):
+    """The location of one metadata text. All numbers but the checksum are bytes."""
 
     area_start: int
     area_size: int
@@ -33,45 +33,48 @@ class Slot(NamedTuple):
     length: int
     checksum: int
 
-    def text(self, read: Read, most: int) -> bytes:
-        """Its first ``most`` bytes. Raises what ``read`` raises."""
-        wanted = min(self.length, most)
+    def read_text(self, read: Read, max_bytes: int) -> bytes:
+        """Read the first ``max_bytes`` of the text. Raises what ``read`` raises."""
+        wanted = min(self.length, max_bytes)
         text = read(self.area_start + self.offset, min(wanted, self.area_size - self.offset))
         if len(text) < wanted:  # the text goes round
             text += read(self.area_start + _MDA_HEADER, wanted - len(text))
         return text
 
 
-def slots(start: int, size: int, read: Read) -> list[Slot]:
-    """The committed text of an area, and the next one if there is one. Raises Damaged, and what ``read`` raises."""
+def read_slots(start: int, size: int, read: Read) -> list[MetadataSlot]:
+    """Locate the committed text of an area, and the next one if there is one.
+
+    Raises DamagedMark, and what ``read`` raises.
+    """
     if start >= 1 << 60 or not _MDA_HEADER < size < 1 << 40:
-        raise Damaged("a metadata area lies nowhere", struct.pack("<QQ", start, size))
+        raise DamagedMark("a metadata area lies nowhere", struct.pack("<QQ", start, size))
     header = read(start, _MDA_HEADER)
     if len(header) < _MDA_HEADER or header[4:20] != _MAGIC or crc(header[4:]) != struct.unpack_from("<I", header)[0]:
-        raise Damaged("a metadata area has no valid header", header)
+        raise DamagedMark("a metadata area has no valid header", header)
     found = []
     for offset, length, checksum, flags in struct.iter_unpack("<QQII", header[40:88]):
         if not offset or not length or flags & _IGNORED:
             break
         if not _MDA_HEADER <= offset < size or length > size:
-            raise Damaged("the metadata lies outside its area", header)
-        found.append(Slot(start, size, offset, length, checksum))
+            raise DamagedMark("the metadata lies outside its area", header)
+        found.append(MetadataSlot(start, size, offset, length, checksum))
     return found
 
 
 def crc(data: bytes) -> int:
-    """calc_crc of lib/misc/crc.c: CRC-32 with its own start and without the final inversion."""
+    """Compute calc_crc of lib/misc/crc.c: CRC-32 with its own start and no final inversion."""
     return zlib.crc32(data, _INITIAL_CRC ^ 0xFFFFFFFF) ^ 0xFFFFFFFF
 
 
 def volume_uuid(head: bytes) -> str:
-    """The UUID of the physical volume, without dashes, or ""."""
-    sector, at = _label(head)
+    """Return the UUID of the physical volume, without dashes, or ""."""
+    sector, at = _find_label(head)
     return from_bytes(sector[at : at + 32])
 
 
-def _label(head: bytes) -> tuple[bytes, int]:
-    """The sector with the label, and where the PV header begins in it; nothing if there is no label."""
+def _find_label(head: bytes) -> tuple[bytes, int]:
+    """Return the sector with the label and the offset of its PV header; nothing without a label."""
     for number in range(_LABEL_SECTORS):
         sector = head[number * _SECTOR : (number + 1) * _SECTOR]
         if len(sector) < _SECTOR or not sector.startswith(b"LABELONE") or sector[24:32] != b"LVM2 001":
@@ -83,16 +86,19 @@ def _label(head: bytes) -> tuple[bytes, int]:
     return b"", 0
 
 
-def areas(head: bytes) -> list[tuple[int, int]] | None:
-    """(offset, size) of each metadata area, in bytes, or None if there is no label. Raises Damaged."""
-    sector, at = _label(head)
-    return list(_areas(sector, at)) if sector else None
+def metadata_areas(head: bytes) -> list[tuple[int, int]] | None:
+    """Return the offset and size in bytes of each metadata area, or None without a label.
+
+    Raises DamagedMark.
+    """
+    sector, at = _find_label(head)
+    return list(_parse_areas(sector, at)) if sector else None
 
 
 @lru_cache(maxsize=16)  # by the sector, which each use reads from the disk
-def _areas(sector: bytes, at: int) -> list[tuple[int, int]]:
+def _parse_areas(sector: bytes, at: int) -> list[tuple[int, int]]:
     lists = list(struct.iter_unpack("<QQ", sector[at + 40 : at + 40 + (_SECTOR - at - 40) // 16 * 16]))
     ends = [index for index, (offset, _) in enumerate(lists) if not offset]  # after the data areas, then after these
     if len(ends) < 2:
-        raise Damaged("the PV header has no end", sector)
+        raise DamagedMark("the PV header has no end", sector)
     return lists[ends[0] + 1 : ends[1]][:MAX_AREAS]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The file lock by which LVM's commands on one node keep out of each other's way (lib/misc/lvm-flock.c of LVM2).
+"""The file lock that serializes LVM's commands on one node (lib/misc/lvm-flock.c of LVM2).
 
 A command that changes a group, or activates one of its volumes, holds it exclusively. One that reads shares it.
 """
@@ -15,8 +15,11 @@ from pathlib import Path
 
 
 @contextlib.contextmanager
-def no_command_changes(root: Path, group: str) -> Iterator[None]:
-    """Let this node's commands wait that would change the group or its maps. Raises BlockingIOError if one is at it."""
+def shared_group_lock(root: Path, group: str) -> Iterator[None]:
+    """Block this node's commands that would change the group or its maps.
+
+    Raises BlockingIOError if one is running.
+    """
     path = root / "run/lock/lvm" / f"V_{group}"
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The maps of logical volumes on this node: which of them are leased by themselves, and what their tables are."""
+"""The maps of logical volumes on this node: their tables, and which have their own lease."""
 
 from __future__ import annotations
 
@@ -16,20 +16,23 @@ from enforcer.storage.identity import names
 
 @dataclass(frozen=True, slots=True)
 class VolumeMaps:
-    """A volume has a lease of its own, unless its group is *leased whole*: then its map takes the disks below."""
+    """Decides how the maps of volumes are leased.
+
+    A volume has a lease of its own, unless its group is *leased whole*: then its map takes the disks below.
+    """
 
     disks: DiskAccess
     whole_groups: tuple[str, ...] = ()  # masks
     reserved: Callable[[str], bool] = lambda _lun: False  # a lease of all of such a LUN lets only one node write
 
-    def leased_whole(self, group: str, disks: Iterable[ResourceId]) -> bool:
-        """Whether a group of this name is, on whichever disks."""
+    def is_leased_whole(self, group: str, disks: Iterable[ResourceId]) -> bool:
+        """Return True if a group of this name is leased whole, on whichever disks."""
         return any(fnmatchcase(group, mask) for mask in self.whole_groups)
 
-    def leased_alone(self, name: str, uuid: str, disks: Iterable[ResourceId]) -> bool:
-        """True if the map with this name and uuid is a volume's, and has a lease of its own on these disks."""
+    def has_own_lease(self, name: str, uuid: str, disks: Iterable[ResourceId]) -> bool:
+        """Return True if this map is a volume's, and has a lease of its own on these disks."""
         group = (names.lvm_names(name) or (name,))[0]
-        return names.lvm_uuid(uuid) is not None and not self.leased_whole(group, disks)
+        return names.lvm_uuid(uuid) is not None and not self.is_leased_whole(group, disks)
 
     def targets(self, dev: DevNum) -> tuple[DmTarget, ...]:
         """List the targets of a map. The loaded table counts too: it goes live without a request.
@@ -39,7 +42,7 @@ class VolumeMaps:
         return dmtable.all_targets(self.disks, dev)
 
 
-def on_disks(targets: Iterable[DmTarget], disks: Container[DevNum]) -> tuple[DmTarget, ...]:
+def targets_on_disks(targets: Iterable[DmTarget], disks: Container[DevNum]) -> tuple[DmTarget, ...]:
     """Select the targets that lie on these disks."""
     return tuple(
         target

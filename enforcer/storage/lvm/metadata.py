@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The text in which LVM describes a volume group: which volumes there are, and where each of them lies.
+"""Parses the text in which LVM describes a volume group: its volumes, and where each lies.
 
 Format: sections ``name { ... }`` with ``key = value`` (device_mapper/libdm-config.c of LVM2), and the keys that
 lib/format_text/export.c writes. All sizes here are sectors of 512 bytes. UUIDs have no dashes, as in those of maps.
@@ -29,11 +29,11 @@ Section = dict[str, Any]
 
 
 class BadMetadata(EnforcerError):
-    """The metadata of a volume group cannot be made out."""
+    """The metadata of a volume group cannot be parsed."""
 
 
 class Segment(NamedTuple):
-    """A stretch of a volume that lies right on disks."""
+    """A range of a volume that lies directly on disks."""
 
     start: int  # in the volume
     length: int
@@ -42,7 +42,7 @@ class Segment(NamedTuple):
 
     @property
     def stripes(self) -> int:
-        """Over how many areas its sectors are spread."""
+        """The number of areas over which its sectors are spread."""
         return len(self.areas) if self.chunk else 1
 
 
@@ -59,13 +59,13 @@ class Volume:
     striped_only: bool = False  # each of its segments is linear or striped, and right on disks
 
     def disks(self) -> set[str]:
-        """The UUIDs of the disks that it lies right on."""
+        """Return the UUIDs of the disks that the volume lies on directly."""
         return {uuid for segment in self.segments for uuid, _ in segment.areas if uuid}
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Group:
-    """A volume group in one of its states."""
+class VolumeGroupMetadata:
+    """The metadata of a volume group, in one of its versions."""
 
     name: str
     uuid: str
@@ -76,43 +76,49 @@ class Group:
     in_snapshots: frozenset[str]  # names: origins and stores of thick snapshots, external origins of thin ones
 
     def is_plain(self, volume: Volume) -> bool:
-        """Tell whether a volume is linear or striped, and outside any snapshot or move."""
+        """Return True if a volume is linear or striped, and outside any snapshot or move."""
         return volume.visible and volume.striped_only and volume.name not in self.in_snapshots
 
     def parts(self, volume: Volume) -> list[Volume]:
-        """The volume, and all that it is made of."""
-        found, left = {volume.name: volume}, [volume]
-        while left:
-            for name in left.pop().made_of - found.keys():
-                left.append(found.setdefault(name, self.volumes[name]))
+        """Return the volume, and all volumes that it is made of."""
+        found, pending = {volume.name: volume}, [volume]
+        while pending:
+            for name in pending.pop().made_of - found.keys():
+                pending.append(found.setdefault(name, self.volumes[name]))
         return list(found.values())
 
     def tied_to(self, volumes: Iterable[Volume]) -> list[Volume]:
-        """These volumes, all that is made of them, and the parts of both. A snapshot is tied to its origin."""
+        """Return these volumes, all that is made of them, and the parts of both.
+
+        A snapshot is tied to its origin.
+        """
         users: dict[str, list[Volume]] = {}
         for volume in self.volumes.values():
             for name in volume.made_of:
                 users.setdefault(name, []).append(volume)
         found = {volume.name: volume for volume in volumes}
-        left = list(found)
-        while left:
-            new = {user.name: user for user in users.get(left.pop(), ()) if user.name not in found}
+        pending = list(found)
+        while pending:
+            new = {user.name: user for user in users.get(pending.pop(), ()) if user.name not in found}
             found |= new
-            left += new
+            pending += new
         return list({part.name: part for volume in found.values() for part in self.parts(volume)}.values())
 
 
-def parse(text: bytes) -> Group:
-    """Whatever the bytes are, it raises nothing but BadMetadata."""
+def parse(text: bytes) -> VolumeGroupMetadata:
+    """Parse the metadata of a group. Whatever the bytes are, it raises nothing but BadMetadata."""
     try:
-        top = _sections(text.rstrip(b"\0 \n").decode("latin-1"))
-        return _group(*next((name, body) for name, body in top.items() if isinstance(body, dict)))
+        top = _parse_sections(text.rstrip(b"\0 \n").decode("latin-1"))
+        return _parse_group(*next((name, body) for name, body in top.items() if isinstance(body, dict)))
     except (LookupError, ValueError, TypeError, AttributeError, StopIteration) as error:
         raise BadMetadata(f"the text of its group is not as LVM writes it ({type(error).__name__})") from None
 
 
-def _sections(text: str) -> Section:
-    """Values stay as they are written, and so do the sections of volumes. Raises ValueError, IndexError."""
+def _parse_sections(text: str) -> Section:
+    """Split the text into sections.
+
+    Values stay as they are written, and so do the sections of volumes. Raises ValueError, IndexError.
+    """
     inside: list[Section] = [{}]
     at, volumes = 0, None
     while item := _ITEM.match(text, at):
@@ -139,19 +145,19 @@ def _uuid(section: Section) -> str:
     return str(section["id"].strip('"').replace("-", ""))
 
 
-def _group(name: str, body: Section) -> Group:
+def _parse_group(name: str, body: Section) -> VolumeGroupMetadata:
     disks = {key: (_uuid(disk), int(disk["pe_start"])) for key, disk in body["physical_volumes"].items()}
     written, extent = body.get("logical_volumes", {}), int(body["extent_size"])
     volumes, external = dict[str, Volume](), set[str]()
     on = frozenset(disks.items())
     for key, text in written.items():
-        volume, origins = _volume(key, text, extent, on)
+        volume, origins = _parse_volume(key, text, extent, on)
         volumes[key] = replace(volume, made_of=frozenset(written.keys() & volume.made_of)) if volume.made_of else volume
         external |= origins
     in_snapshots = frozenset(each for v in volumes.values() if v.kind == "snapshot" for each in v.made_of)
     for key in in_snapshots:  # the text hides the store of a snapshot, and lvs shows the snapshot by its name
         volumes[key] = replace(volumes[key], visible=True)
-    return Group(
+    return VolumeGroupMetadata(
         name,
         _uuid(body),
         int(body["seqno"]),
@@ -163,14 +169,17 @@ def _group(name: str, body: Section) -> Group:
 
 
 @lru_cache(maxsize=4096)  # a command changes one volume of hundreds, and its caller waits for all to be read
-def _volume(
+def _parse_volume(
     name: str, text: str, extent: int, on: frozenset[tuple[str, tuple[str, int]]]
 ) -> tuple[Volume, frozenset[str]]:
-    """The volume, and its external origins. ``made_of`` has every word that may be the name of a volume."""
-    body, disks = _sections(text.rstrip(" \t\n\r\f\v")), dict(on)
+    """Parse a volume, and return it with its external origins.
+
+    ``made_of`` has every word that may be the name of a volume.
+    """
+    body, disks = _parse_sections(text.rstrip(" \t\n\r\f\v")), dict(on)
     parts = [part for part in body.values() if isinstance(part, dict)]
-    segments = sorted(filter(None, (_segment(part, extent, disks) for part in parts)))
-    others = frozenset(each for part in parts for each in _named(part) if each not in disks)
+    segments = sorted(filter(None, (_parse_segment(part, extent, disks) for part in parts)))
+    others = frozenset(each for part in parts for each in _referenced_names(part) if each not in disks)
     origins = frozenset(part["external_origin"].strip('"') for part in parts if "external_origin" in part)
     visible = '"VISIBLE"' in body["status"] and _kind(parts[0]) != "snapshot"
     on_disks = len(segments) == len(parts) and all(uuid for segment in segments for uuid, _ in segment.areas)
@@ -182,15 +191,15 @@ def _kind(segment: Section) -> str:
     return str(_WORD.findall(segment["type"])[0].partition("+")[0])  # flags may follow
 
 
-def _named(segment: Section) -> Iterator[str]:
-    """All texts of a segment that may be the name of another volume."""
+def _referenced_names(segment: Section) -> Iterator[str]:
+    """Yield all strings of a segment that may be the name of another volume."""
     for key, value in segment.items():
         if isinstance(value, str) and key not in _NO_NAMES:
             yield from value.split('"')[1::2]
 
 
-def _segment(part: Section, extent: int, disks: Mapping[str, tuple[str, int]]) -> Segment | None:
-    """None if it has no area on a disk. An area on another volume has no UUID."""
+def _parse_segment(part: Section, extent: int, disks: Mapping[str, tuple[str, int]]) -> Segment | None:
+    """Parse a segment; None if it has no area on a disk. An area on another volume has no UUID."""
     words = _WORD.findall(part.get("stripes") or part.get("mirrors") or "")
     areas = tuple(
         (disks[name][0], disks[name][1] + int(first) * extent) if name in disks else ("", 0)

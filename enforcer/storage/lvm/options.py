@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The commands and options of LVM that are understood, and how a command line is split into them. No I/O.
+"""The known commands and options of LVM, and the parser of their command lines. No I/O.
 
 This is an allow-list. It was compared with tools/args.h and tools/command-lines.in of LVM 2.03.16, 2.03.31 and 2.03.39.
 An option is left out if it chooses volumes in another way than by name, or changes what all of them depend on.
@@ -32,7 +32,7 @@ _NEW_DISK = "dataalignment= dataalignmentoffset= f/force labelsector= metadatasi
 _OF_VOLUME = """cachemode= cachepolicy= cachesettings= compression= deduplication= discards= errorwhenfull=
     integritysettings= j/major= maxrecoveryrate= minor= minrecoveryrate= p/permission= M/persistent= rebuild= resync
     syncaction= vdosettings= writebehind= writemostly= Z/zero="""
-_WRITTEN = {
+_OPTION_SPECS = {
     "lvchange": f"{_CHANGE} {_ACTIVATE} {_NOTES} {_OF_VOLUME} C/contiguous= r/readahead= k/setactivationskip=",
     "lvconvert": f"""{_KINDS} b/background f/force i/interval= merge mergemirrors mergesnapshot mergethin originname=
         poolmetadata= repair replace= splitcache splitmirrors= splitsnapshot startpoll stripes= swapmetadata
@@ -68,10 +68,13 @@ _WRITTEN = {
 
 
 class NotUnderstood(Exception):
-    """Its text is the part of the command line that is not, or "" for the command itself."""
+    """A command line is not understood.
+
+    The message is the unknown part, or "" for the command itself.
+    """
 
 
-class Option(NamedTuple):
+class LvmOption(NamedTuple):
     """One option of one command."""
 
     letter: str  # "" if it has only its long name
@@ -79,24 +82,27 @@ class Option(NamedTuple):
     has_value: bool
 
 
-class Line(NamedTuple):
-    """A command line that is understood whole."""
+class LvmArguments(NamedTuple):
+    """The options and arguments of a command line that is fully understood."""
 
     options: Mapping[str, str]  # by long name; of one that is repeated, the last value
     arguments: Sequence[str]
 
 
-def _options(written: str) -> tuple[Option, ...]:
+def _parse_spec(written: str) -> tuple[LvmOption, ...]:
     found = re.findall(r"(?:(\w)/)?(\w+)(=?)", written)
-    return tuple(Option(letter, name, bool(value)) for letter, name, value in found)
+    return tuple(LvmOption(letter, name, bool(value)) for letter, name, value in found)
 
 
-KNOWN: Mapping[str, tuple[Option, ...]] = {name: _options(f"{_ALWAYS} {own}") for name, own in _WRITTEN.items()}
-REBUILDING = frozenset(option.name for option in _options(_OF_VOLUME))  # with these, lvchange changes how it is mapped
+KNOWN: Mapping[str, tuple[LvmOption, ...]] = {
+    name: _parse_spec(f"{_ALWAYS} {own}") for name, own in _OPTION_SPECS.items()
+}
+# With these, lvchange changes how it is mapped.
+REBUILDING = frozenset(option.name for option in _parse_spec(_OF_VOLUME))
 
 
-def split(command: str, words: Sequence[str]) -> Line:
-    """As LVM's getopt_long(3) does it. Raises NotUnderstood.
+def split(command: str, words: Sequence[str]) -> LvmArguments:
+    """Split a command line as LVM's getopt_long(3) does. Raises NotUnderstood.
 
     LVM takes the hyphens out of long options, in its own memory. So /proc shows an empty word or a scrap after such an
     option, and its value may come out as an argument. Whoever reads a line must be safe with too many arguments.
@@ -107,7 +113,7 @@ def split(command: str, words: Sequence[str]) -> Line:
     letters = "".join(each.letter + ":" * each.has_value for each in known if each.letter)
     try:
         found, arguments = getopt.gnu_getopt(
-            [_joined(word) for word in words], letters, [each.name + "=" * each.has_value for each in known]
+            [_without_hyphens(word) for word in words], letters, [each.name + "=" * each.has_value for each in known]
         )
     except getopt.GetoptError as error:
         raise NotUnderstood(("-" if len(error.opt) == 1 else "--") + error.opt) from None
@@ -117,9 +123,9 @@ def split(command: str, words: Sequence[str]) -> Line:
         raise NotUnderstood("--config")
     if late := [word for word in arguments if word.startswith("-")]:  # after "--", or with POSIXLY_CORRECT
         raise NotUnderstood(late[0])
-    return Line(options, [word for word in arguments if word])
+    return LvmArguments(options, [word for word in arguments if word])
 
 
-def _joined(word: str) -> str:
+def _without_hyphens(word: str) -> str:
     name, equals, value = word.partition("=")
     return f"--{name.replace('-', '')}{equals}{value}" if word.startswith("--") else word

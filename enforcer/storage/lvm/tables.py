@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where the table of a volume's map leads, and whether the metadata of its group says the same. No I/O.
+"""Finds where a volume's table leads, and compares that with its group's metadata. No I/O.
 
 LVM puts three targets right on disks: linear, striped, and mirror for pvmove. Their parameters are in
 Documentation/admin-guide/device-mapper/ and drivers/md/dm-raid1.c of Linux. All sizes are sectors of 512 bytes.
@@ -17,7 +17,7 @@ from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.disks.volumes import volume_name
 from enforcer.storage.dmtable import DmTarget, split_args
 from enforcer.storage.identity.names import LvmUuid, lvm_names
-from enforcer.storage.lvm.metadata import Group, Segment, Volume
+from enforcer.storage.lvm.metadata import Segment, Volume, VolumeGroupMetadata
 
 _NOWHERE = frozenset({"error", "zero"})
 _PASSIVE = _NOWHERE | {"linear", "striped"}
@@ -27,7 +27,7 @@ _PART = re.compile(
 )
 
 
-class Stretch(NamedTuple):
+class MappedSegment(NamedTuple):
     """One target, in the terms of ``metadata.Segment``."""
 
     start: int
@@ -37,11 +37,13 @@ class Stretch(NamedTuple):
 
 
 #: None for a table that may lead anywhere on the devices below it.
-Stretches = Sequence[Stretch] | None
+MappedSegments = Sequence[MappedSegment] | None
 
 
 def is_internal(device: Device) -> bool:
-    """Tell whether LVM keeps this map below a volume, as it does a thin pool's data or a snapshot's origin.
+    """Return True for a map that LVM keeps below a volume, such as a thin pool's data.
+
+    A snapshot's origin is another example.
 
     The daemon avoids opening it. A deactivation passes over such a map if it is open, and leaves it behind
     (_dm_tree_deactivate_children in LVM2's libdm-deptree.c).
@@ -55,12 +57,12 @@ def is_internal(device: Device) -> bool:
 
 
 def writes_by_itself(targets: Iterable[DmTarget]) -> bool:
-    """False if the map only passes on what somebody writes to it."""
+    """Return False if the map only passes on what somebody writes to it."""
     return any(target.type not in _PASSIVE for target in targets)
 
 
-def fails_all(targets: Sequence[DmTarget]) -> bool:
-    """Tell whether this is an error table."""
+def is_error_table(targets: Sequence[DmTarget]) -> bool:
+    """Return True for an error table."""
     return {target.type for target in targets} == {"error"}
 
 
@@ -74,7 +76,7 @@ def targets_for(volume: Volume, disks: Mapping[str, DevNum]) -> tuple[DmTarget, 
     return tuple(targets)
 
 
-def error_targets(table: Sequence[Stretch]) -> tuple[DmTarget, ...]:
+def error_targets(table: Sequence[MappedSegment]) -> tuple[DmTarget, ...]:
     """Build an error table of the same size, on the same disks.
 
     Since Linux 6.7, an error target may name a device, which the map then holds (drivers/md/dm-target.c). So the map
@@ -89,15 +91,18 @@ def error_targets(table: Sequence[Stretch]) -> tuple[DmTarget, ...]:
     return tuple(targets)
 
 
-def stretches(targets: Iterable[DmTarget], paths: Mapping[bytes, DevNum] | None = None) -> Stretches:
-    """``paths``: the devices that the table names by a path."""
+def mapped_segments(targets: Iterable[DmTarget], paths: Mapping[bytes, DevNum] | None = None) -> MappedSegments:
+    """Convert targets to segments; None if the table may lead anywhere.
+
+    ``paths`` has the devices that the table names by a path.
+    """
     try:
-        return [_stretch(target, paths or {}) for target in targets if target.type not in _NOWHERE]
+        return [_parse_target(target, paths or {}) for target in targets if target.type not in _NOWHERE]
     except (ValueError, IndexError):
         return None
 
 
-def _stretch(target: DmTarget, paths: Mapping[bytes, DevNum]) -> Stretch:
+def _parse_target(target: DmTarget, paths: Mapping[bytes, DevNum]) -> MappedSegment:
     words = split_args(target.params)
     if target.type == "linear":
         count, chunk, at = 1, 0, 0
@@ -112,7 +117,7 @@ def _stretch(target: DmTarget, paths: Mapping[bytes, DevNum]) -> Stretch:
         (paths.get(words[n]) or DevNum.parse(words[n].decode()), _number(words[n + 1]))
         for n in range(at, at + 2 * count, 2)
     )
-    return Stretch(target.start, target.length, chunk if count > 1 else 0, areas)
+    return MappedSegment(target.start, target.length, chunk if count > 1 else 0, areas)
 
 
 def _number(word: bytes) -> int:
@@ -121,8 +126,11 @@ def _number(word: bytes) -> int:
     return int(word)
 
 
-def extents_on(table: Stretches, dev: DevNum, place: tuple[int, int]) -> Extents:
-    """The sectors of a LUN that the table reaches through one device. ``place``: start and size of that device."""
+def extents_on(table: MappedSegments, dev: DevNum, place: tuple[int, int]) -> Extents:
+    """Return the sectors of a LUN that the table reaches through one device.
+
+    ``place`` is the start and size of that device.
+    """
     if table is None:
         return union([place])
     return union(
@@ -133,8 +141,13 @@ def extents_on(table: Stretches, dev: DevNum, place: tuple[int, int]) -> Extents
     )
 
 
-def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Group) -> bool:
-    """True if all that lies on ``disks`` (device -> UUID) is where the group has this volume. It may be shorter."""
+def matches_metadata(
+    table: MappedSegments, uuid: LvmUuid, disks: Mapping[DevNum, str], group: VolumeGroupMetadata
+) -> bool:
+    """Return True if all that the table maps on ``disks`` is where the group has this volume.
+
+    ``disks`` maps devices to UUIDs. The table may be shorter than the volume.
+    """
     volume = group.by_uuid.get(uuid.lv)
     if volume is None or table is None or uuid.vg != group.uuid:
         return False
@@ -146,18 +159,18 @@ def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Gr
     for each in table:
         areas = tuple((disks[dev], first) if dev in disks else ("", 0) for dev, first in each.areas)
         on_disks = any(dev in disks for dev, _ in each.areas)
-        if on_disks and not _described(Segment(each.start, each.length, each.chunk, areas), volume.segments):
+        if on_disks and not _matches_segments(Segment(each.start, each.length, each.chunk, areas), volume.segments):
             return False
     return True
 
 
 def is_part(map_name: str, uuid: LvmUuid) -> bool:
-    """Tell whether a map may be a hidden part or a layer of a volume."""
+    """Return True if a map may be a hidden part or a layer of a volume."""
     return bool(uuid.layer or _PART.search(map_name))
 
 
-def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
-    """True if a volume that was activated with the name ``mapped_as`` is a hidden part of another one now.
+def became_part(mapped_as: str, uuid: LvmUuid, group: VolumeGroupMetadata) -> bool:
+    """Return True if a volume that was activated as ``mapped_as`` is now a hidden part of another.
 
     lvconvert can make a volume part of a pool or a cache, and leave its UUID and its sectors as they are.
     """
@@ -168,20 +181,23 @@ def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
     return mapped_as != volume.name and not _PART.search(mapped_as)
 
 
-def _described(mapped: Segment, segments: Sequence[Segment]) -> bool:
-    """LVM joins and splits segments without moving anything, so one target may span several."""
+def _matches_segments(mapped: Segment, segments: Sequence[Segment]) -> bool:
+    """Return True if the segments describe the mapped one.
+
+    LVM joins and splits segments without moving anything, so one target may span several.
+    """
     at, end = mapped.start, mapped.start + mapped.length
     while at < end:
         index = bisect_right(segments, at, key=lambda segment: segment.start) - 1
         if index < 0 or at >= segments[index].start + segments[index].length:
             return False
         segment = segments[index]
-        ours, theirs = _places(mapped, at), _places(segment, at)
+        ours, theirs = _locations_at(mapped, at), _locations_at(segment, at)
         if mapped.chunk != segment.chunk or not (ours == theirs if mapped.chunk else set(ours) <= set(theirs)):
             return False
         at = segment.start + segment.length
     return True
 
 
-def _places(segment: Segment, at: int) -> list[tuple[str, int]]:
+def _locations_at(segment: Segment, at: int) -> list[tuple[str, int]]:
     return [(disk, first + (at - segment.start) // segment.stripes if disk else 0) for disk, first in segment.areas]

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What this node is called in each kind of mark: host name, LVM system ID, OCFS2 node, SCSI initiators.
+"""This node's name in each kind of mark: host name, LVM system ID, OCFS2 node, SCSI initiators.
 
-A name that cannot be learnt is left out: then our own mark looks like somebody else's and is denied, with its remedy.
+A name that cannot be read is left out. Our own mark then looks like somebody else's and is refused, with its remedy.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ _LOCAL_PHY = re.compile(r"phy-\d+:\d+")  # those of an expander have one number 
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
-    """This node in the words of the formats."""
+class LocalNames:
+    """The names of this node, as each format of mark has them."""
 
     names: frozenset[str] = frozenset()  # also its LVM system IDs: both are compared with an owner, whole
     ocfs2: Mapping[int, str] = field(default_factory=dict)  # every node of the o2cb clusters: number -> name
@@ -30,22 +30,25 @@ class Local:
     no_system_id: str = ""  # why LVM has no system ID here, and what to set
 
 
-def learn(node: str, *, root: Path = Path("/")) -> Local:
-    """Read it all anew: a dozen small files. ``node``: this node's name in the cluster."""
+def read_local_names(node: str, *, root: Path = Path("/")) -> LocalNames:
+    """Read this node's names from a dozen small files. ``node`` is its name in the cluster."""
     host = os.uname().nodename
-    lvm = system_id.learn(root, host, os.environ.get("LVM_SYSTEM_DIR", system_id.DIRECTORY))
-    return Local(
+    lvm = system_id.read_system_ids(root, host, os.environ.get("LVM_SYSTEM_DIR", system_id.DIRECTORY))
+    return LocalNames(
         frozenset({node, host, *lvm.ids} - {""}),
-        ocfs2_nodes(_text(root / "etc/ocfs2/cluster.conf")),
+        ocfs2_nodes(_read_text(root / "etc/ocfs2/cluster.conf")),
         frozenset(initiators(root)),
         lvm.missing,
     )
 
 
 def ocfs2_nodes(text: str) -> dict[int, str]:
-    """Node numbers and names of /etc/ocfs2/cluster.conf; what two clusters number differently is left out."""
+    """Parse the node numbers and names of /etc/ocfs2/cluster.conf.
+
+    A number that two clusters use differently is left out.
+    """
     found: dict[int, str] = {}
-    doubtful: set[int] = set()
+    ambiguous: set[int] = set()
     for stanza in re.split(r"^(?=\S)", text, flags=re.MULTILINE):
         if not stanza.startswith("node:"):
             continue
@@ -53,12 +56,12 @@ def ocfs2_nodes(text: str) -> dict[int, str]:
         if values.get("number", "").isdecimal() and "name" in values:
             number = int(values["number"][:9])
             if found.setdefault(number, values["name"]) != values["name"]:
-                doubtful.add(number)
-    return {number: name for number, name in found.items() if number not in doubtful}
+                ambiguous.add(number)
+    return {number: name for number, name in found.items() if number not in ambiguous}
 
 
 def initiators(root: Path) -> Iterator[str]:
-    """The initiator ports of this node: iSCSI sessions, FC hosts, NVMe hosts, SAS phys."""
+    """Yield the initiator ports of this node: iSCSI sessions, FC hosts, NVMe hosts, SAS phys."""
     classes = root / "sys/class"
     yield from (value for _, value in _attributes(classes / "iscsi_session", "initiatorname"))
     yield from (f"fc.{value[2:]}" for _, value in _attributes(classes / "fc_host", "port_name"))
@@ -77,7 +80,7 @@ def _attributes(directory: Path, attribute: str) -> Iterator[tuple[str, str]]:
                     yield name, value.strip().lower()
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     with suppress(Unreadable, IsADirectoryError):
         return (read_bytes(path, 1 << 20) or b"").decode("utf-8", "replace")
     return ""

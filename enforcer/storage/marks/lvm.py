@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from shlex import quote
 
-from enforcer.storage.lvm.label import areas, slots
-from enforcer.storage.marks.marks import Damaged, Mark, Read
+from enforcer.storage.lvm.label import metadata_areas, read_slots
+from enforcer.storage.marks.marks import DamagedMark, Mark, Read
 from enforcer.util.escape import from_bytes
 
 LAYER = "lvm-system-id"
@@ -22,14 +22,14 @@ TEXT_BYTES = 8192
 _VALUE = re.compile(rb'\s*(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|(\d+))')
 
 
-def marks(head: bytes, read: Read, no_system_id: Callable[[], str] = str) -> tuple[Mark, ...]:
-    """The mark of a volume group that belongs to one host; none without a system ID.
+def read_marks(head: bytes, read: Read, no_system_id: Callable[[], str] = str) -> tuple[Mark, ...]:
+    """Return the mark of a volume group that belongs to one host; none without a system ID.
 
     ``no_system_id()``: why LVM has none here and what to set, "" if it has one.
 
     Raises Damaged, and what ``read`` raises.
     """
-    best = _metadata(head, read)
+    best = _newest_metadata(head, read)
     owner = from_bytes(best.get(b"system_id", b""))
     if not owner:
         return ()
@@ -48,24 +48,27 @@ def marks(head: bytes, read: Read, no_system_id: Callable[[], str] = str) -> tup
 
 
 def volume_group(head: bytes, read: Read) -> str:
-    """The group of a physical volume, or "" for another disk. Raises Damaged, and what ``read`` raises."""
-    return from_bytes(_metadata(head, read).get(b"", b""))
+    """Return the group of a physical volume, or "" for another disk.
+
+    Raises DamagedMark, and what ``read`` raises.
+    """
+    return from_bytes(_newest_metadata(head, read).get(b"", b""))
 
 
 def group_of_sanlock(head: bytes, read: Read) -> str:
-    """As :func:`volume_group`, but "" unless lvmlockd keeps the group's locks in sanlock."""
-    found = _metadata(head, read)
+    """Return the group as :func:`volume_group` does, or "" unless lvmlockd locks it in sanlock."""
+    found = _newest_metadata(head, read)
     return from_bytes(found[b""]) if found.get(b"lock_type") == b"sanlock" else ""
 
 
-def _metadata(head: bytes, read: Read) -> dict[bytes, bytes]:
-    """The newest copy of the group's own values; empty without a group."""
+def _newest_metadata(head: bytes, read: Read) -> dict[bytes, bytes]:
+    """Return the newest copy of the group's own values; empty without a group."""
     best: dict[bytes, bytes] = {}
-    damage: Damaged | None = None
-    for offset, size in areas(head) or ():
+    damage: DamagedMark | None = None
+    for offset, size in metadata_areas(head) or ():
         try:
-            found = _group(offset, size, read)
-        except Damaged as error:
+            found = _read_group_values(offset, size, read)
+        except DamagedMark as error:
             damage = error
             continue
         if found and _seqno(found) >= _seqno(best):
@@ -75,23 +78,29 @@ def _metadata(head: bytes, read: Read) -> dict[bytes, bytes]:
     return best
 
 
-def _group(start: int, size: int, read: Read) -> dict[bytes, bytes]:
-    """Name (under b"") and plain values of the volume group in one metadata area; empty if it holds none."""
-    found = slots(start, size, read)
-    return values(found[0].text(read, TEXT_BYTES)) if found else {}
+def _read_group_values(start: int, size: int, read: Read) -> dict[bytes, bytes]:
+    """Read the name (under b"") and plain values of the group in one metadata area.
+
+    The result is empty if the area holds none.
+    """
+    found = read_slots(start, size, read)
+    return parse_values(found[0].read_text(read, TEXT_BYTES)) if found else {}
 
 
-def values(text: bytes) -> dict[bytes, bytes]:
-    """``system_id``, ``seqno`` and the like of the section that ``text`` begins with; b"" -> its name."""
-    return dict(_values(text))
+def parse_values(text: bytes) -> dict[bytes, bytes]:
+    """Parse ``system_id``, ``seqno`` and the like from the section that ``text`` begins with.
+
+    The key b"" has the section's name.
+    """
+    return dict(_parse_values(text))
 
 
 @lru_cache(maxsize=4)  # by the text, which each use reads from the disk
-def _values(text: bytes) -> dict[bytes, bytes]:
+def _parse_values(text: bytes) -> dict[bytes, bytes]:
     lines = text.split(b"\n")
     name, opened, _ = lines[0].partition(b"{")
     if not opened or not name.strip():
-        raise Damaged("the metadata begins with no volume group", text[:512])
+        raise DamagedMark("the metadata begins with no volume group", text[:512])
     found = {b"": name.strip()}
     for line in lines[1:]:
         if line.rstrip().endswith(b"{") or line.startswith(b"}"):

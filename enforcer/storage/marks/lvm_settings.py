@@ -29,42 +29,48 @@ _TRUE = ("y", "yes", "on", "true")
 _TAG = re.compile(r"[A-Za-z0-9_+.][A-Za-z0-9_+.-]*")
 
 
-class UnclearSettings(EnforcerError):
+class LvmSettingsError(EnforcerError):
     """LVM takes no settings from these files, or they cannot be read; the message names the file."""
 
 
 def read(directory: Path, host: str) -> dict[str, Value]:
-    """``section/name`` -> value of all files in LVM's directory. Raises UnclearSettings."""
-    main = _file(directory / "lvm.conf")
+    """Merge all files in LVM's directory into values by ``section/name``.
+
+    Raises LvmSettingsError.
+    """
+    main = _read_file(directory / "lvm.conf")
     tags = _tags(main, host)
-    files = [main, _file(directory / "lvmlocal.conf")]
+    files = [main, _read_file(directory / "lvmlocal.conf")]
     tags += _tags(files[1], host)
     read_already: set[str] = set()
     for tag in tags:  # grows: such a file can give the host more tags
         if tag not in read_already:
             read_already.add(tag)
-            files.append(_file(directory / f"lvm_{tag}.conf"))
+            files.append(_read_file(directory / f"lvm_{tag}.conf"))
             tags += _tags(files[-1], host)
     merged: dict[str, Value] = {}
     for found in files:
         for path, value in found.items():
-            if value is not None and _meant(found, path.partition("/")[0], read_already):
+            if value is not None and _applies(found, path.partition("/")[0], read_already):
                 merged[path] = value
     return merged
 
 
-def text(value: Value | None) -> str:
-    """The value of a setting that is one text, "" if it is none."""
+def as_text(value: Value | None) -> str:
+    """Return the value of a setting that is one text; "" for any other."""
     return value[0] if value and isinstance(value[0], str) else ""
 
 
 def parse(data: str) -> dict[str, Value | None]:
-    """``section/name`` -> value, and None for each section. Raises UnclearSettings, which names the line."""
+    """Parse one file into values by ``section/name``, with None for each section.
+
+    Raises LvmSettingsError, which names the line.
+    """
     scanner = _Scanner(data.partition("\0")[0])
     found: dict[str, Value | None] = {}
     sections: list[list[str]] = []
     while not scanner.at_end():
-        if sections and scanner.sign("}"):
+        if sections and scanner.accept("}"):
             sections.pop()
             continue
         path = [part for section in sections for part in section]
@@ -72,14 +78,14 @@ def parse(data: str) -> dict[str, Value | None]:
         for end in range(len(path) + 1, len(path) + len(name)):
             found.setdefault("/".join([*path, *name][:end]), None)
         whole = "/".join([*path, *name])
-        if scanner.sign("{"):
+        if scanner.accept("{"):
             found.setdefault(whole, None)
             sections.append(name)
         else:
             scanner.expect("=")
             found[whole] = scanner.value()
     if sections:
-        raise scanner.unclear()
+        raise scanner.syntax_error()
     return found
 
 
@@ -93,8 +99,8 @@ class _Scanner:
     def at_end(self) -> bool:
         return self._at == len(self._data)
 
-    def sign(self, sign: str) -> bool:
-        """True if ``sign`` stands here; it is passed then."""
+    def accept(self, sign: str) -> bool:
+        """Consume ``sign`` and return True, if it comes next."""
         if not self._data.startswith(sign, self._at):
             return False
         self._at += 1
@@ -102,8 +108,8 @@ class _Scanner:
         return True
 
     def expect(self, sign: str) -> None:
-        if not self.sign(sign):
-            raise self.unclear()
+        if not self.accept(sign):
+            raise self.syntax_error()
 
     def name(self) -> str:
         found = self._take(_NAME)
@@ -111,18 +117,18 @@ class _Scanner:
         return re.sub(r'\\(["\\])', r"\1", escaped) if escaped is not None else plain or bare or ""
 
     def value(self) -> Value:
-        if not self.sign("["):
-            return (self._one(),)
+        if not self.accept("["):
+            return (self._scalar(),)
         found: list[str | int] = []
-        while not self.sign("]"):
-            found.append(self._one())
-            self.sign(",")
+        while not self.accept("]"):
+            found.append(self._scalar())
+            self.accept(",")
         return tuple(found)
 
-    def unclear(self) -> UnclearSettings:
-        return UnclearSettings(f"line {self._data.count(chr(10), 0, self._at) + 1}")
+    def syntax_error(self) -> LvmSettingsError:
+        return LvmSettingsError(f"line {self._data.count(chr(10), 0, self._at) + 1}")
 
-    def _one(self) -> str | int:
+    def _scalar(self) -> str | int:
         if _NUMBER.match(self._data, self._at):
             return int(self._take(_NUMBER)[0].strip("+-.").partition(".")[0][:18] or 0)
         return self.name()
@@ -130,7 +136,7 @@ class _Scanner:
     def _take(self, pattern: re.Pattern[str]) -> re.Match[str]:
         found = pattern.match(self._data, self._at)
         if found is None:
-            raise self.unclear()
+            raise self.syntax_error()
         self._at = found.end()
         self._skip()
         return found
@@ -140,18 +146,18 @@ class _Scanner:
         self._at = found.end() if found else self._at
 
 
-def _file(path: Path) -> dict[str, Value | None]:
-    """What one file sets; nothing if there is none."""
+def _read_file(path: Path) -> dict[str, Value | None]:
+    """Read the settings of one file; none if it is missing."""
     try:
         return parse((read_bytes(path, _LIMIT) or b"").decode("utf-8", "replace"))
     except Unreadable as error:
-        raise UnclearSettings(str(error)) from None
-    except UnclearSettings as error:
-        raise UnclearSettings(f"{path}, {error}: LVM cannot read this") from None
+        raise LvmSettingsError(str(error)) from None
+    except LvmSettingsError as error:
+        raise LvmSettingsError(f"{path}, {error}: LVM cannot read this") from None
 
 
 def _tags(found: Mapping[str, Value | None], host: str) -> list[str]:
-    """The tags that one file gives this host (section ``tags``, see lvm.conf(5))."""
+    """Return the tags that one file gives this host (section ``tags``, see lvm.conf(5))."""
     by_name = (found.get("tags/hosttags") or (0,))[0]
     tags = [host] if (by_name.lower() in _TRUE if isinstance(by_name, str) else by_name) else []
     for path, value in found.items():
@@ -161,12 +167,12 @@ def _tags(found: Mapping[str, Value | None], host: str) -> list[str]:
             if hosts is None or host in hosts:
                 tags.append(name.removeprefix("@"))
     if not all(_TAG.fullmatch(tag) for tag in tags):
-        raise UnclearSettings("section tags of lvm.conf: a tag has letters, digits and _ + . - only")
+        raise LvmSettingsError("section tags of lvm.conf: a tag has letters, digits and _ + . - only")
     return tags
 
 
-def _meant(found: Mapping[str, Value | None], section: str, tags: set[str]) -> bool:
-    """A section can say for which tags it is."""
+def _applies(found: Mapping[str, Value | None], section: str, tags: set[str]) -> bool:
+    """Return True if a section applies to this host. A section can be limited to some tags."""
     wanted = found.get(f"{section}/tags")
     return section != "tags" and (
         wanted is None or any(isinstance(tag, str) and tag.removeprefix("@") in tags for tag in wanted)

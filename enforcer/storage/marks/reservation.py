@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Persistent reservations of SCSI-3 and NVMe: whether the storage itself would take a write from this node.
+"""Checks if a persistent reservation of SCSI-3 or NVMe would refuse this node's writes.
 
 Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4. READ RESERVATION tells whether there is
 one; READ FULL STATUS, which a target need not know, tells by which initiators it was registered. An initiator of this
@@ -20,7 +20,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from enforcer.model.reservations.reservation import KEY_MARK
-from enforcer.storage.marks.marks import ANY_DEVICE, Damaged, Mark
+from enforcer.storage.marks.marks import ANY_DEVICE, DamagedMark, Mark
 from enforcer.storage.reservations.initiators import NVME
 from enforcer.util.escape import from_bytes
 
@@ -70,7 +70,7 @@ class Registrant(NamedTuple):
     initiator: str
 
 
-def marks(
+def read_marks(
     reserve_in: ReserveIn,
     initiators: Callable[[], Set[str]],
     path: str = ANY_DEVICE,
@@ -78,23 +78,23 @@ def marks(
     own_key: Callable[[int], bool] = lambda _: False,
     refused: Callable[[], bool] = lambda: False,
 ) -> tuple[Mark, ...]:
-    """The mark of a reservation under which none of ``initiators()`` (this node's) may write.
+    """Return the mark of a reservation under which none of this node's ``initiators()`` may write.
 
-    For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too.
-    If the names do not tell: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write.
-    Raises Damaged, and what ``reserve_in`` raises.
+    For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too. If the names do
+    not tell: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write. Raises Damaged, and what
+    ``reserve_in`` raises.
     """
     answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
-    found = reservation(answer) if answer is not None else None
+    found = parse_reservation(answer) if answer is not None else None
     if found is None:
         return ()
-    registered = listed_registrants(reserve_in)
-    may_write = entitled(found, registered, initiators())
+    registered = read_registrants(reserve_in)
+    may_write = is_entitled(found, registered, initiators())
     if may_write:
         return ()
     listed = [each.key for each in registered]
     if not listed and found.type in _REGISTRANTS:
-        listed += keys(reserve_in(PersistentReserveIn.READ_KEYS) or bytes(8))
+        listed += parse_keys(reserve_in(PersistentReserveIn.READ_KEYS) or bytes(8))
     ours_alone = all(key >> 48 << 48 == KEY_MARK for key in listed or [found.key])
     writers = listed if found.type in _REGISTRANTS else [found.key]
     if may_write is None and not (ours_alone and not any(map(own_key, writers))) and not refused():
@@ -106,23 +106,27 @@ def marks(
             LAYER,
             "",
             holders or f"key {found.key:#x}",
-            f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
+            f"its {'NVMe' if nvme else 'SCSI'} reservation ({type_name(found)}): "
+            f"held by {holders or f'key {found.key:#x}'}",
             excusable=False,
             remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path, lun=lun),
         ),
     )
 
 
-def listed_registrants(reserve_in: ReserveIn) -> tuple[Registrant, ...]:
-    """List the registrants; none if the target does not tell, or has more than fit into an answer."""
+def read_registrants(reserve_in: ReserveIn) -> tuple[Registrant, ...]:
+    """List the registrants; none if the target does not report them, or they overflow an answer."""
     try:
-        return registrants(reserve_in(PersistentReserveIn.READ_FULL_STATUS) or bytes(8))
-    except (OSError, Damaged):
+        return parse_registrants(reserve_in(PersistentReserveIn.READ_FULL_STATUS) or bytes(8))
+    except (OSError, DamagedMark):
         return ()
 
 
-def entitled(found: Reservation, registered: Sequence[Registrant], initiators: Set[str]) -> bool | None:
-    """Tell whether one of these initiators may write. None if the registrants have no names to compare them with."""
+def is_entitled(found: Reservation, registered: Sequence[Registrant], initiators: Set[str]) -> bool | None:
+    """Return True if one of these initiators may write.
+
+    Returns None if the registrants have no names to compare them with.
+    """
     writers = [each.initiator for each in registered if each.holds or found.type in _REGISTRANTS]
     if not {THIS_NODE, *initiators}.isdisjoint(writers):
         return True
@@ -136,42 +140,51 @@ def _transport(initiator: str) -> str:
     return next(filter(initiator.startswith, ("fc.", "sas.", NVME)), "iscsi")
 
 
-def kind(found: Reservation) -> str:
-    """The type of a reservation in the words of SPC-4."""
+def type_name(found: Reservation) -> str:
+    """Return the name of a reservation's type in SPC-4."""
     return _HOLDER_ONLY.get(found.type) or _REGISTRANTS.get(found.type) or f"type {found.type:x}h"
 
 
-def reservation(data: bytes) -> Reservation | None:
-    """The answer to READ RESERVATION, None if there is none. Raises Damaged."""
+def parse_reservation(data: bytes) -> Reservation | None:
+    """Parse the answer to READ RESERVATION; None if there is no reservation.
+
+    Raises DamagedMark.
+    """
     body = _body(data)
     if not body:
         return None
     if len(body) < 16:
-        raise Damaged("the answer to READ RESERVATION is cut short", data)
+        raise DamagedMark("the answer to READ RESERVATION is cut short", data)
     return Reservation(struct.unpack_from(">Q", body)[0], body[13] & 0xF)
 
 
-def keys(data: bytes) -> tuple[int, ...]:
-    """The answer to READ KEYS: one for each I_T nexus that is registered, in no order. Raises Damaged."""
+def parse_keys(data: bytes) -> tuple[int, ...]:
+    """Parse the answer to READ KEYS: one key for each registered I_T nexus, in no order.
+
+    Raises DamagedMark.
+    """
     return tuple(key for (key,) in struct.iter_unpack(">Q", _body(data)[: len(_body(data)) // 8 * 8]))
 
 
-def registrants(data: bytes) -> tuple[Registrant, ...]:
-    """The answer to READ FULL STATUS. Raises Damaged."""
+def parse_registrants(data: bytes) -> tuple[Registrant, ...]:
+    """Parse the answer to READ FULL STATUS. Raises DamagedMark."""
     body, found, at = _body(data), [], 0
     while at < len(body):
         if at + 24 > len(body):
-            raise Damaged("the answer to READ FULL STATUS is cut short", data)
+            raise DamagedMark("the answer to READ FULL STATUS is cut short", data)
         key, flags, length = struct.unpack_from(">Q4xB7xI", body, at)
         if at + 24 + length > len(body):
-            raise Damaged("the answer to READ FULL STATUS is cut short", data)
+            raise DamagedMark("the answer to READ FULL STATUS is cut short", data)
         found.append(Registrant(key, bool(flags & 1), transport_id(body[at + 24 : at + 24 + length])))
         at += 24 + length
     return tuple(found)
 
 
 def transport_id(data: bytes) -> str:
-    """``fc.5001...``, ``sas.5...``, the name of an iSCSI initiator without its session, or plain hex."""
+    """Format a TransportID as an initiator name.
+
+    That is ``fc.5001...``, ``sas.5...``, the name of an iSCSI initiator without its session, or plain hex.
+    """
     protocol = data[0] & 0xF if data else None
     if protocol == 0 and len(data) >= 16:
         return f"fc.{data[8:16].hex()}"
@@ -182,8 +195,11 @@ def transport_id(data: bytes) -> str:
     return data.hex()
 
 
-def answer_to(action: PersistentReserveIn, type_: int, registered: Sequence[Registrant]) -> bytes:
-    """The answer that a SCSI disk with this reservation would give. Initiators are named as those of iSCSI."""
+def encode_answer(action: PersistentReserveIn, type_: int, registered: Sequence[Registrant]) -> bytes:
+    """Encode the answer that a SCSI disk with this reservation would give.
+
+    Initiators are named as those of iSCSI.
+    """
     if action is PersistentReserveIn.READ_KEYS:
         body = b"".join(struct.pack(">Q", each.key) for each in registered)
     elif action is PersistentReserveIn.READ_RESERVATION:
@@ -200,8 +216,8 @@ def answer_to(action: PersistentReserveIn, type_: int, registered: Sequence[Regi
 
 def _body(data: bytes) -> bytes:
     if len(data) < 8:
-        raise Damaged("an answer to PERSISTENT RESERVE IN is cut short", data)
+        raise DamagedMark("an answer to PERSISTENT RESERVE IN is cut short", data)
     length = struct.unpack_from(">I", data, 4)[0]
     if len(data) < 8 + length:
-        raise Damaged("an answer to PERSISTENT RESERVE IN is cut short", data)
+        raise DamagedMark("an answer to PERSISTENT RESERVE IN is cut short", data)
     return data[8 : 8 + length]

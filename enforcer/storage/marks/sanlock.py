@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""sanlock's leader records: a device that is a lock space of other hosts, or a lease that one of them holds.
+"""sanlock's leader records, which mark a device as a lock space or as a held lease.
 
 Format: struct leader_record in src/leader.h of sanlock 3.8 (``sanlock direct dump`` shows it), little-endian, one for
 each sector. A lock space is one area of 1 to 8 MiB with a delta lease for each host id; a live host writes its time
@@ -15,7 +15,7 @@ import re
 import struct
 from typing import Final
 
-from enforcer.storage.marks.marks import Damaged, Mark, Read
+from enforcer.storage.marks.marks import DamagedMark, Mark, Read
 from enforcer.util.escape import from_bytes
 
 LAYER = "sanlock"
@@ -30,8 +30,8 @@ _GENERATED = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\.(.+)")  #
 _REMEDY = "sanlock client status on the host; a lock space that nobody needs is cleared there"
 
 
-def marks(head: bytes, read: Read) -> tuple[Mark, ...]:
-    """One mark for each host in the lock space, or one for the holder of the lease, at the start of a device.
+def read_marks(head: bytes, read: Read) -> tuple[Mark, ...]:
+    """Return a mark for each host of the lock space, or the lease's holder, at a device's start.
 
     Raises Damaged, and what ``read`` raises.
     """
@@ -41,19 +41,19 @@ def marks(head: bytes, read: Read) -> tuple[Mark, ...]:
     if magic not in (DELTA, PAXOS):
         return ()
     if sector not in (512, 4096):
-        raise Damaged(f"a leader record has sectors of {sector} bytes", head[:512])
+        raise DamagedMark(f"a leader record has sectors of {sector} bytes", head[:512])
     if magic == PAXOS:
-        return _resource(head)
+        return _lease_marks(head)
     size = _ALIGN.get(flags & 0xF0, PIECE if sector == 512 else 8 * PIECE)
     made: list[Mark] = []
     for start in range(0, size, PIECE):
         data = read(start, PIECE)
         for at in range(0, len(data) - RECORD.size + 1, sector):
-            made += _host(data, at)
+            made += _host_marks(data, at)
     return tuple(made)
 
 
-def _host(data: bytes, at: int) -> list[Mark]:
+def _host_marks(data: bytes, at: int) -> list[Mark]:
     (magic,) = struct.unpack_from("<I", data, at)
     if magic != DELTA:
         return []
@@ -63,16 +63,20 @@ def _host(data: bytes, at: int) -> list[Mark]:
     host, shown = from_bytes(name), from_bytes(space)
     generated = _GENERATED.fullmatch(host)
     owner = generated.group(1) if generated else host
-    says = f"sanlock's lock space {shown}: joined by {owner or 'a host without a name'} (host id {number})"
+    description = f"sanlock's lock space {shown}: joined by {owner or 'a host without a name'} (host id {number})"
     pulse = struct.pack("<QQ", generation, stamp)
     io_timeout_s = int.from_bytes(data[at + _IO_TIMEOUT : at + _IO_TIMEOUT + 2], "little") or _DEFAULT_IO_TIMEOUT_S
-    return [Mark(LAYER, f"host {number}", owner, says, pulse, remedy=_REMEDY, still_s=4 * io_timeout_s + 1)]
+    return [Mark(LAYER, f"host {number}", owner, description, pulse, remedy=_REMEDY, still_s=4 * io_timeout_s + 1)]
 
 
-def _resource(head: bytes) -> tuple[Mark, ...]:
+def _lease_marks(head: bytes) -> tuple[Mark, ...]:
     _, _, _, _, _, _, number, generation, version, space, name, stamp = RECORD.unpack_from(head)
     if not stamp:
         return ()
     owner = f"sanlock host {number}"
-    says = f"sanlock's lease {from_bytes(space)}/{from_bytes(name)}: held by host id {number}"
-    return (Mark(LAYER, "lease", owner, says, struct.pack("<4Q", number, generation, version, stamp), remedy=_REMEDY),)
+    description = f"sanlock's lease {from_bytes(space)}/{from_bytes(name)}: held by host id {number}"
+    return (
+        Mark(
+            LAYER, "lease", owner, description, struct.pack("<4Q", number, generation, version, stamp), remedy=_REMEDY
+        ),
+    )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which LVM system IDs are this node's own: the volume groups that LVM would use here (lvmsystemid(7)).
+"""Finds this node's own LVM system IDs, whose groups LVM would use here (lvmsystemid(7)).
 
 Sources, the same in LVM 2.03.16 and 2.03.31: ``_system_id_from_source`` and ``_read_system_id_from_file`` in
 lib/commands/toolcontext.c, ``is_system_id_allowed`` in lib/metadata/metadata.c, ``copy_systemid_chars`` in
@@ -20,91 +20,100 @@ from pathlib import Path
 from typing import Final
 
 from enforcer.storage.marks import lvm_settings
-from enforcer.storage.marks.lvm_settings import UnclearSettings, Value
+from enforcer.storage.marks.lvm_settings import LvmSettingsError, Value
 from enforcer.storage.sysfs import Unreadable, read_bytes
 
 DIRECTORY: Final = "/etc/lvm"  # unless LVM_SYSTEM_DIR is set
 
 _APPLICATION = bytes.fromhex("f64406832c2140e8ac5422d1089aae03")  # LVM_APPLICATION_ID
-_LONGEST = 128  # NAME_LEN
+_MAX_LENGTH = 128  # NAME_LEN
 _MACHINE_ID = re.compile(rb"[0-9a-fA-F]{32}\n?")
-_NOBODY = re.compile(r"0+|uninitialized")
+_PLACEHOLDER = re.compile(r"0+|uninitialized")
 
 
 @dataclass(frozen=True, slots=True)
 class SystemIds:
-    """``ids``: none if LVM uses no group here that has an owner. ``missing`` then says why and what to set."""
+    """The LVM system IDs of this node.
+
+    ``ids`` is empty if LVM uses no group here that has an owner. ``missing`` then explains why, and what to set.
+    """
 
     ids: frozenset[str] = frozenset()
     missing: str = ""
     own: str = field(default="", compare=False)  # the one of ``ids`` that it writes into its groups
 
 
-def learn(root: Path, host: str, directory: str = DIRECTORY) -> SystemIds:
-    """Read it anew. ``host``: the name that uname(2) tells. ``directory``: LVM's settings, "" for none."""
+def read_system_ids(root: Path, host: str, directory: str = DIRECTORY) -> SystemIds:
+    """Read this node's system IDs from LVM's settings.
+
+    ``host`` is the name from uname(2). ``directory`` holds the settings; "" stands for none.
+    """
     try:
         settings = lvm_settings.read(_below(root, directory), host) if directory else {}
-        own = _own(settings, root, host)
-    except UnclearSettings as error:
+        own = _own_id(settings, root, host)
+    except LvmSettingsError as error:
         return SystemIds(missing=str(error))
     extra = settings.get("local/extra_system_ids", ())  # compared as they stand, and only by a host that has an ID
     return SystemIds(frozenset({own, *(each for each in extra if isinstance(each, str) and each)}), own=own)
 
 
-def _own(settings: Mapping[str, Value], root: Path, host: str) -> str:
-    """Raises UnclearSettings if this node has none."""
-    source = lvm_settings.text(settings.get("global/system_id_source"))
+def _own_id(settings: Mapping[str, Value], root: Path, host: str) -> str:
+    """Return this node's system ID. Raises LvmSettingsError if it has none."""
+    source = lvm_settings.as_text(settings.get("global/system_id_source"))
     match source.lower():
         case "" | "none":
-            raise UnclearSettings("set global/system_id_source in lvm.conf, this node has no system ID")
+            raise LvmSettingsError("set global/system_id_source in lvm.conf, this node has no system ID")
         case "uname":
-            return _made(host, f"the host name {host} makes no system ID, give the host another name")
+            return _require_id(host, f"the host name {host} makes no system ID, give the host another name")
         case "lvmlocal":
-            text = lvm_settings.text(settings.get("local/system_id"))
-            return _made(text, "set local/system_id in lvmlocal.conf")
+            text = lvm_settings.as_text(settings.get("local/system_id"))
+            return _require_id(text, "set local/system_id in lvmlocal.conf")
         case "appmachineid":
-            return _of_application(root / "etc/machine-id")
+            return _from_app_machine_id(root / "etc/machine-id")
         case "machineid" | "machine-id":
-            directory = lvm_settings.text(settings.get("global/etc")) or "/etc"
-            return _in_file(_below(root, directory) / "machine-id")
+            directory = lvm_settings.as_text(settings.get("global/etc")) or "/etc"
+            return _from_file(_below(root, directory) / "machine-id")
         case "file":
-            name = lvm_settings.text(settings.get("global/system_id_file"))
+            name = lvm_settings.as_text(settings.get("global/system_id_file"))
             if not name:
-                raise UnclearSettings("set global/system_id_file in lvm.conf")
-            return _in_file(_below(root, name))
-    raise UnclearSettings(f'lvm.conf: LVM knows no system_id_source "{source}", see lvmsystemid(7)')
+                raise LvmSettingsError("set global/system_id_file in lvm.conf")
+            return _from_file(_below(root, name))
+    raise LvmSettingsError(f'lvm.conf: LVM knows no system_id_source "{source}", see lvmsystemid(7)')
 
 
-def _of_application(path: Path) -> str:
-    """What systemd makes of the machine ID for one application: a UUID of version 4, without dashes."""
+def _from_app_machine_id(path: Path) -> str:
+    """Derive the application's machine ID as systemd does: a UUID of version 4, without dashes."""
     machine = _read(path)
     if not _MACHINE_ID.fullmatch(machine) or not int(machine, 16):
-        raise UnclearSettings(f"{path} holds no machine ID, systemd-machine-id-setup writes one")
+        raise LvmSettingsError(f"{path} holds no machine ID, systemd-machine-id-setup writes one")
     made = bytearray(hmac.digest(bytes.fromhex(machine.decode()), _APPLICATION, hashlib.sha256)[:16])
     made[6] = made[6] & 0x0F | 0x40
     made[8] = made[8] & 0x3F | 0x80
     return made.hex()
 
 
-def _in_file(path: Path) -> str:
-    """The first line that makes a system ID; ``#`` begins a comment."""
+def _from_file(path: Path) -> str:
+    """Return the system ID from the first line that makes one. ``#`` begins a comment."""
     for line in _read(path).decode("utf-8", "replace").split("\n"):
         found = _system_id(line.partition("#")[0])
         if found:
-            return _made(found, f"{path} holds no system ID of this node alone")
-    raise UnclearSettings(f"{path} holds no system ID")
+            return _require_id(found, f"{path} holds no system ID of this node alone")
+    raise LvmSettingsError(f"{path} holds no system ID")
 
 
-def _made(text: str, otherwise: str) -> str:
+def _require_id(text: str, error_message: str) -> str:
     found = _system_id(text)
-    if not found or _NOBODY.fullmatch(found):
-        raise UnclearSettings(otherwise)
+    if not found or _PLACEHOLDER.fullmatch(found):
+        raise LvmSettingsError(error_message)
     return found
 
 
 def _system_id(text: str) -> str:
-    """As LVM makes one: the characters of a group's name, beginning with a letter or digit. "" if there is none."""
-    found = re.sub(r"^[^a-zA-Z0-9]+", "", re.sub(r"[^a-zA-Z0-9_.+-]", "", text))[:_LONGEST]
+    """Make a system ID from a text as LVM does; "" if none is left.
+
+    It keeps the characters of a group's name, beginning with a letter or digit.
+    """
+    found = re.sub(r"^[^a-zA-Z0-9]+", "", re.sub(r"[^a-zA-Z0-9_.+-]", "", text))[:_MAX_LENGTH]
     return "" if found.startswith("localhost") else found
 
 
@@ -112,7 +121,7 @@ def _read(path: Path) -> bytes:
     try:
         return read_bytes(path, 1 << 16) or b""
     except (Unreadable, IsADirectoryError) as error:
-        raise UnclearSettings(str(error)) from None
+        raise LvmSettingsError(str(error)) from None
 
 
 def _below(root: Path, path: str) -> Path:

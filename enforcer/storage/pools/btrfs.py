@@ -27,11 +27,14 @@ def members(root: Path) -> dict[Pool, dict[str, DevNum | None]]:
 
 
 def is_mounted(root: Path, pool: Pool) -> bool:
-    """Tell whether the kernel lists a btrfs, also one that has a single device by now. Raises Unreadable."""
+    """Return True if the kernel lists a btrfs, also one that has a single device by now.
+
+    Raises Unreadable.
+    """
     return bool(sysfs.children(f"{root}/sys/fs/btrfs/{UUID(pool.id)}/devices"))
 
 
 def has_all_members(root: Path, pool: Pool) -> bool:
-    """Tell whether a mounted btrfs has opened each of its devices. Raises Unreadable."""
+    """Return True if a mounted btrfs has opened each of its devices. Raises Unreadable."""
     directory = f"{root}/sys/fs/btrfs/{UUID(pool.id)}"
     return len(sysfs.children(f"{directory}/devices")) >= len(sysfs.children(f"{directory}/devinfo")) > 0

@@ -17,7 +17,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage import sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.filesystems import superblocks
-from enforcer.storage.paths import readable
+from enforcer.storage.paths import open_live
 from enforcer.storage.pools import nvlist
 from enforcer.storage.pools.zfs import zfs_pool
 from enforcer.util.escape import from_bytes
@@ -39,7 +39,7 @@ _UBERBLOCK_MAGIC = 0x00BAB10C
 
 
 @dataclass(frozen=True, slots=True)
-class Label:
+class PoolLabel:
     """The pools that a disk belongs to. An ``auxiliary`` disk is a spare or a cache of ZFS, and names no pool."""
 
     pools: frozenset[Pool] = frozenset()
@@ -47,35 +47,43 @@ class Label:
 
 
 @dataclass(frozen=True, slots=True)
-class Generation:
+class MemberGeneration:
     """The last update that a member has got from its pool: the event count of md, or the txg of ZFS."""
 
     number: int
     created: int = 0  # an md array that is created again with its old UUID counts anew
 
-    def is_older_than(self, other: Generation) -> bool:
-        """A crash can leave a working member one update behind (super_1_validate in drivers/md/md.c)."""
+    def is_older_than(self, other: MemberGeneration) -> bool:
+        """Return True if this member is more than one update behind.
+
+        A crash can leave a working member one update behind (super_1_validate in drivers/md/md.c).
+        """
         return self.created == other.created and self.number + 1 < other.number
 
 
-def read_label(disks: DiskAccess, dev: DevNum, kind: PoolKind) -> Label:
-    """Read the label of md, ZFS or btrfs from a device, past the cache. Not for the loop. Raises OSError."""
+def read_label(disks: DiskAccess, dev: DevNum, kind: PoolKind) -> PoolLabel:
+    """Read the label of md, ZFS or btrfs from a device, past the cache.
+
+    Not for an event loop. Raises OSError.
+    """
     size = _size(disks, dev)
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return parse_label(disk.read, size, kind)
 
 
-def read_generation(disks: DiskAccess, dev: DevNum, pool: Pool) -> Generation | None:
-    """Read the generation of a member of md or ZFS. None if its label tells none. Not for the loop. Raises OSError.
+def read_generation(disks: DiskAccess, dev: DevNum, pool: Pool) -> MemberGeneration | None:
+    """Read the generation of a member of md or ZFS; None if its label has none.
+
+    Not for an event loop. Raises OSError.
 
     Unlike a label, it is a proof. So every place must be readable.
     """
     size = _size(disks, dev)
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
-        read = _within(disk.read, size)
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        read = _zero_padded(disk.read, size)
         if pool.kind is PoolKind.ZFS:
-            return Generation(max(_txgs(read, size))) if pool in _zfs(read, size).pools else None
-        found = [generation for each, generation in _arrays(read, size) if each == pool]
+            return MemberGeneration(max(_txgs(read, size))) if pool in _read_zfs_label(read, size).pools else None
+        found = [generation for each, generation in _read_md_superblocks(read, size) if each == pool]
     return found[0] if len(found) == 1 else None
 
 
@@ -86,62 +94,74 @@ def _size(disks: DiskAccess, dev: DevNum) -> int:
         raise OSError(str(error)) from error
 
 
-def _within(read: _Read, size: int) -> _Read:
-    """Give zeros for all that lies outside the device."""
+def _zero_padded(read: _Read, size: int) -> _Read:
+    """Wrap ``read`` so that it returns zeros for all that lies outside the device."""
     return lambda offset, length: (read(offset, length) if 0 <= offset < size else b"").ljust(length, b"\0")
 
 
 def is_luks(disks: DiskAccess, dev: DevNum) -> bool:
-    """Tell whether a device has the header of LUKS, which hides any label. Not for the loop. Raises OSError."""
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    """Return True if a device has the header of LUKS, which hides any label.
+
+    Not for an event loop. Raises OSError.
+    """
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return disk.read(0, len(_LUKS_MAGIC)) == _LUKS_MAGIC
 
 
 def is_below_drbd(disks: DiskAccess, dev: DevNum) -> bool:
-    """Tell whether a device has the internal metadata of DRBD. Not for the loop. Raises OSError."""
+    """Return True if a device has the internal metadata of DRBD.
+
+    Not for an event loop. Raises OSError.
+    """
     size = _size(disks, dev)
-    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with open_live(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return has_drbd_metadata(disk.read, size)
 
 
 def has_drbd_metadata(read: _Read, size: int) -> bool:
-    """Look at the end of a device of ``size`` bytes. Raises OSError."""
-    return _within(read, size)(size // 4096 * 4096 - 4096, 64)[60:] in _DRBD_MAGICS
+    """Check the end of a device of ``size`` bytes for DRBD's metadata. Raises OSError."""
+    return _zero_padded(read, size)(size // 4096 * 4096 - 4096, 64)[60:] in _DRBD_MAGICS
 
 
-def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:
-    """Read a label from a device of ``size`` bytes. Raises OSError if none was found, and a place could not be read."""
+def parse_label(read: _Read, size: int, kind: PoolKind) -> PoolLabel:
+    """Read a label from a device of ``size`` bytes.
+
+    Raises OSError if none was found, and a place could not be read.
+    """
     errors = []
 
-    def despite_errors(offset: int, length: int) -> bytes:
+    def read_tolerantly(offset: int, length: int) -> bytes:
         try:
-            return _within(read, size)(offset, length)
+            return _zero_padded(read, size)(offset, length)
         except OSError as error:  # one bad sector must not cost a pool its disk
             errors.append(error)
             return bytes(length)
 
     if kind is PoolKind.ZFS:
-        label = _zfs(despite_errors, size)
+        label = _read_zfs_label(read_tolerantly, size)
     elif kind is PoolKind.BTRFS:
-        label = Label(frozenset(_btrfs(despite_errors)))
+        label = PoolLabel(frozenset(_read_btrfs_pool(read_tolerantly)))
     else:
-        label = Label(frozenset(pool for pool, _ in _arrays(despite_errors, size)))
-    if errors and label == Label():
+        label = PoolLabel(frozenset(pool for pool, _ in _read_md_superblocks(read_tolerantly, size)))
+    if errors and label == PoolLabel():
         raise errors[0]
     return label
 
 
-def _zfs(read: _Read, size: int) -> Label:
-    """The first of the four copies that is in use. A detached disk keeps a label, with txg 0."""
+def _read_zfs_label(read: _Read, size: int) -> PoolLabel:
+    """Read the first of the four label copies that is in use.
+
+    A detached disk keeps a label, with txg 0.
+    """
     for start in _zfs_copies(size):
         pairs = nvlist.label_pairs(read(start + _ZFS_LIST_AT, _ZFS_LIST_BYTES))
         guid = pairs.get(b"pool_guid")
         name = pairs.get(b"name")
         if pairs.get(b"state") in _ZFS_AUXILIARY:
-            return Label(auxiliary=True)
+            return PoolLabel(auxiliary=True)
         if isinstance(guid, int) and isinstance(name, bytes) and pairs.get(b"txg"):
-            return Label(frozenset({zfs_pool(guid, name)}))
-    return Label()
+            return PoolLabel(frozenset({zfs_pool(guid, name)}))
+    return PoolLabel()
 
 
 def _zfs_copies(size: int) -> tuple[int, ...]:
@@ -150,7 +170,10 @@ def _zfs_copies(size: int) -> tuple[int, ...]:
 
 
 def _txgs(read: _Read, size: int) -> Iterator[int]:
-    """Those of all labels and uberblocks. A label alone is written only when the configuration changes."""
+    """Yield the txg of all labels and uberblocks.
+
+    A label alone is written only when the configuration changes.
+    """
     for start in _zfs_copies(size):
         txg = nvlist.label_pairs(read(start + _ZFS_LIST_AT, _ZFS_LIST_BYTES)).get(b"txg")
         yield txg if isinstance(txg, int) else 0
@@ -161,25 +184,28 @@ def _txgs(read: _Read, size: int) -> Iterator[int]:
                 yield number
 
 
-def _btrfs(read: _Read) -> Iterator[Pool]:
-    own = superblocks.btrfs(read(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
+def _read_btrfs_pool(read: _Read) -> Iterator[Pool]:
+    own = superblocks.parse_btrfs(read(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is not None and own.num_devices > 1:
         yield Pool(PoolKind.BTRFS, own.fsid.hex())
 
 
-def _arrays(read: _Read, size: int) -> Iterator[tuple[Pool, Generation | None]]:
-    """All superblocks, because mdadm may choose any of them."""
+def _read_md_superblocks(read: _Read, size: int) -> Iterator[tuple[Pool, MemberGeneration | None]]:
+    """Yield the array of every md superblock, because mdadm may choose any of them."""
     for at in (0, 4096, (size - 8192) // 4096 * 4096):  # versions 1.1, 1.2 and 1.0: struct mdp_superblock_1
         block = read(at, 256)
         if struct.unpack_from("<II", block) == (_MD_MAGIC, 1) and struct.unpack_from("<Q", block, 144)[0] * 512 == at:
             name = block[32:64].partition(b"\0")[0].split(b":", 1)[-1]  # without the home host
             created, events = struct.unpack_from("<Q128xQ", block, 64)
-            yield Pool(PoolKind.MD, block[16:32].hex(), from_bytes(name)), Generation(events, created)
+            yield Pool(PoolKind.MD, block[16:32].hex(), from_bytes(name)), MemberGeneration(events, created)
     block = read(size // 65536 * 65536 - 65536, 256)  # version 0.90: mdp_super_t
     words = struct.unpack_from("=16I", block)
     if words[:2] == (_MD_MAGIC, 0):
         uuid = "".join(f"{words[at]:08x}" for at in (5, 13, 14, 15))
-        yield Pool(PoolKind.MD, uuid, f"md{words[11]}"), Generation(struct.unpack_from("=Q", block, 156)[0], words[6])
+        yield (
+            Pool(PoolKind.MD, uuid, f"md{words[11]}"),
+            MemberGeneration(struct.unpack_from("=Q", block, 156)[0], words[6]),
+        )
     if (block := read(size - 512, 32)).startswith(_DDF_MAGIC):
         yield Pool(PoolKind.MD, block[8:].hex()), None
     for sector in (512, 4096):

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device
-from enforcer.model.disks.volumes import lies_on_volumes
+from enforcer.model.disks.volumes import has_volume_extents
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.identity import names
 
@@ -15,16 +15,19 @@ def is_raid_leg(device: Device) -> bool:
 
 
 def is_raid(table: DmTable) -> bool:
-    """Tell whether a table can run without a leg. The mirror of pvmove cannot: only its first leg has all the data."""
+    """Return True if a table can run without one of its legs.
+
+    The mirror of pvmove cannot: only its first leg has all the data.
+    """
     kinds = {target.type for target in table.targets}
     _, volume, _ = names.lvm_names(table.name) or ("", "", "")
     return "raid" in kinds or ("mirror" in kinds and not volume.startswith("pvmove"))
 
 
 def raid_pool(dm_name: str, dm_uuid: str, below: Device) -> Pool | None:
-    """Name the pool of a RAID map, if it is LVM's."""
+    """Return the pool of a RAID map, if it is LVM's."""
     volume = names.lvm_uuid(dm_uuid)
-    if volume is None or lies_on_volumes(below):
+    if volume is None or has_volume_extents(below):
         return volume_pool(dm_name, dm_uuid)
     # The group is leased whole, and its disks would collect a pool for each volume.
     group, _, _ = names.lvm_names(dm_name) or ("", "", "")
@@ -32,7 +35,10 @@ def raid_pool(dm_name: str, dm_uuid: str, below: Device) -> Pool | None:
 
 
 def volume_pool(dm_name: str, dm_uuid: str) -> Pool | None:
-    """Name the pool of a volume that has leases of its own. A copy of the group has the same volume, in a new group."""
+    """Return the pool of a volume that has leases of its own.
+
+    A copy of the group has the same volume, in a new group.
+    """
     volume = names.lvm_uuid(dm_uuid)
     group, name, _ = names.lvm_names(dm_name) or ("", "", "")
     return volume and Pool(PoolKind.LVM, volume.vg[:16] + volume.lv, f"{group}/{name}")

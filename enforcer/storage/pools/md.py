@@ -33,12 +33,18 @@ def members(root: Path) -> dict[DevNum, Pool | None]:
 
 
 def is_listed(root: Path, pool: Pool) -> bool:
-    """Tell whether the kernel has this array, even if all its disks were deleted. Raises Unreadable."""
+    """Return True if the kernel has this array, even if all its disks were deleted.
+
+    Raises Unreadable.
+    """
     return any(array_in(directory) == pool for directory in root.glob("sys/block/md*/md"))
 
 
 def array_in(directory: Path) -> Pool | None:
-    """Name the array that has this ``md`` directory in sysfs, if the kernel knows its UUID. Raises Unreadable."""
+    """Return the array with this ``md`` directory in sysfs, if the kernel knows its UUID.
+
+    Raises Unreadable.
+    """
     uuid = bytes.fromhex((sysfs.read_text(directory / "uuid") or "").replace("-", ""))
     if len(uuid) != 16 or not any(uuid):
         return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The lists of names and values in which ZFS keeps a configuration (module/nvpair/nvpair.c of OpenZFS).
+"""Parses the name-value lists of a ZFS configuration (module/nvpair/nvpair.c of OpenZFS).
 
 Labels use the encoding XDR, and ioctls the native one. Only numbers of 64 bits, strings and nested lists are read.
 libnvpair would do that too, but a node must be able to read a label without having ZFS installed.
@@ -17,7 +17,7 @@ _NVLIST = 19
 _NVLIST_ARRAY = 20
 _FIRST_PAIR = 12  # after the encoding, the version and the flags
 _NATIVE_PAIR = struct.Struct("=ihhii")  # nvpair_t: size, size of the name, reserved, elements, type
-_MOST_DEPTH = 20  # nvpair_max_recursion
+_MAX_DEPTH = 20  # nvpair_max_recursion
 
 
 def label_pairs(data: bytes) -> dict[bytes, int | bytes]:
@@ -26,7 +26,7 @@ def label_pairs(data: bytes) -> dict[bytes, int | bytes]:
     at = _FIRST_PAIR if data[:1] == b"\x01" else len(data)
     while at + 12 <= len(data):
         size, _, length = struct.unpack_from(">III", data, at)
-        typed = 12 + _rounded(length, 4)
+        typed = 12 + _round_up(length, 4)
         pair = data[at : at + size]
         if not typed + 8 <= size == len(pair):
             break
@@ -40,7 +40,7 @@ def label_pairs(data: bytes) -> dict[bytes, int | bytes]:
     return found
 
 
-def native(data: bytes) -> Nvlist:
+def parse_native(data: bytes) -> Nvlist:
     """Read a list in the native encoding. Raises ValueError."""
     if data[:1] != b"\0":
         raise ValueError("the list is not in the native encoding")
@@ -52,12 +52,12 @@ def native(data: bytes) -> Nvlist:
 
 def _pairs(data: bytes, at: int, depth: int) -> tuple[Nvlist, int]:
     """Read one list, and return the place after it. A nested list follows the pair that names it."""
-    if depth > _MOST_DEPTH:
+    if depth > _MAX_DEPTH:
         raise ValueError("the list is nested too deeply")
     found: Nvlist = {}
     while struct.unpack_from("=i", data, at)[0]:
         size, length, _, count, kind = _NATIVE_PAIR.unpack_from(data, at)
-        begins = _rounded(_NATIVE_PAIR.size + length, 8)
+        begins = _round_up(_NATIVE_PAIR.size + length, 8)
         if length < 1 or not begins <= size <= len(data) - at:
             raise ValueError("a pair of the list has a wrong size")
         name = data[at + _NATIVE_PAIR.size : at + _NATIVE_PAIR.size + length - 1]
@@ -78,5 +78,5 @@ def _pairs(data: bytes, at: int, depth: int) -> tuple[Nvlist, int]:
     return found, at + 4
 
 
-def _rounded(size: int, unit: int) -> int:
+def _round_up(size: int, unit: int) -> int:
     return -(-size // unit) * unit

@@ -9,15 +9,15 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts, sysfs
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.pools.labels import read_label
-from enforcer.storage.pools.zfs import Config
+from enforcer.storage.pools.zfs import ZfsConfig
 
 _WITHIN_S = 2.0
 
 
 class SystemPools:
-    """Finds the disks by the pool's configuration, and believes a path only if the label there names the pool.
+    """Finds a pool's disks by its configuration, and trusts a path only if its label agrees.
 
     The path of a missing disk may lead to a shared LUN by now, which must stay guarded.
     """
@@ -25,28 +25,31 @@ class SystemPools:
     def __init__(self, disks: DiskAccess) -> None:
         self._disks = disks
         self._root = disks.root
-        self._in_time = InTime(_WITHIN_S)
-        self._configs: dict[bytes, Config] = {}
+        self._timed_calls = TimedCalls(_WITHIN_S)
+        self._configs: dict[bytes, ZfsConfig] = {}
         self._proven: set[tuple[Pool, DevNum, object]] = set()  # the last tells two devices with one number apart
 
     def disks(self, name: bytes) -> tuple[DevNum, ...]:
-        """List the disks of the pool with this name. While ZFS is busy, its last answer holds. Raises Unreadable."""
+        """List the disks of the pool with this name.
+
+        While ZFS is busy, its last answer holds. Raises Unreadable.
+        """
         try:
-            self._configs = self._in_time.ask(self._root, self._disks.zfs.all)
+            self._configs = self._timed_calls.call(self._root, self._disks.zfs.configs)
         except (OSError, ValueError) as error:
             if name not in self._configs:
                 raise sysfs.Unreadable(
                     f"ZFS does not report the disks of its pools: {str(error) or 'no answer'}"
                 ) from error
-        config = self._configs.get(name, Config())
-        found = (dev for path in config.disks for dev in mounts.node(self._root, path))
+        config = self._configs.get(name, ZfsConfig())
+        found = (dev for path in config.disks for dev in mounts.device_at(self._root, path))
         return tuple(dev for dev in found if config.pool is not None and self._is_member(config.pool, dev))
 
     def _is_member(self, pool: Pool, dev: DevNum) -> bool:
         key = pool, dev, sysfs.generation(self._root, dev)
         if key not in self._proven:
             try:
-                label = self._in_time.ask(dev, partial(read_label, self._disks, dev, PoolKind.ZFS))
+                label = self._timed_calls.call(dev, partial(read_label, self._disks, dev, PoolKind.ZFS))
             except OSError:
                 return False
             if pool in label.pools:

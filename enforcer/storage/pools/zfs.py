@@ -31,11 +31,11 @@ _SHOWN_BYTES = 64
 _ANSWER_AT = 4112  # zc_nvlist_dst and its size
 _CONFIG_AT = 12600  # zc_nvlist_conf and its size
 _COOKIE_AT = 12616
-_MOST_BYTES = 16 << 20  # of a configuration; one disk takes about 1 KiB
+_MAX_CONFIG_BYTES = 16 << 20  # of a configuration; one disk takes about 1 KiB
 _KSTATS = "proc/spl/kstat/zfs"
 
 
-class Command(IntEnum):
+class ZfsCommand(IntEnum):
     """The ioctls about which the gate asks (``bpf/pools.h``)."""
 
     CREATE = 0x5A00
@@ -49,7 +49,7 @@ class Command(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Config:
+class ZfsConfig:
     """The disks of a pool, by their paths. ``pool`` is None if the configuration names only new disks."""
 
     pool: Pool | None = None
@@ -61,15 +61,15 @@ def zfs_pool(guid: int, name: bytes) -> Pool:
     return Pool(PoolKind.ZFS, str(guid), from_bytes(name[:_SHOWN_BYTES]))
 
 
-def parse_config(config: Nvlist) -> Config:
+def parse_config(config: Nvlist) -> ZfsConfig:
     """Read the configuration of a pool, or a tree of new disks."""
     tree = config.get(b"vdev_tree", config)
     if not isinstance(tree, dict):
-        return Config()
+        return ZfsConfig()
     guid = config.get(b"pool_guid")
     name = config.get(b"name")
     pool = zfs_pool(guid, name) if isinstance(guid, int) and isinstance(name, bytes) else None
-    return Config(pool, tuple(_paths(tree, b"children")), (*_paths(tree, b"spares"), *_paths(tree, b"l2cache")))
+    return ZfsConfig(pool, tuple(_paths(tree, b"children")), (*_paths(tree, b"spares"), *_paths(tree, b"l2cache")))
 
 
 def _paths(vdev: Nvlist, key: bytes) -> Iterator[bytes]:
@@ -81,15 +81,15 @@ def _paths(vdev: Nvlist, key: bytes) -> Iterator[bytes]:
         yield from _paths(each, b"children")
 
 
-def read_command(tid: int, address: int, proc: Path = Path("/proc")) -> tuple[bytes, Config]:
+def read_command(tid: int, address: int, proc: Path = Path("/proc")) -> tuple[bytes, ZfsConfig]:
     """Read the pool's name and the configuration from the memory of a caller. Raises OSError, ValueError."""
     with (proc / str(tid) / "mem").open("rb", buffering=0) as memory:
         try:
             command = os.pread(memory.fileno(), _COOKIE_AT, address)
             at, size = struct.unpack_from("=QQ", command, _CONFIG_AT)
-            if size > _MOST_BYTES:
+            if size > _MAX_CONFIG_BYTES:
                 raise ValueError(f"the configuration says that it is {size} bytes long")
-            config = parse_config(nvlist.native(os.pread(memory.fileno(), size, at))) if size else Config()
+            config = parse_config(nvlist.parse_native(os.pread(memory.fileno(), size, at))) if size else ZfsConfig()
         except (struct.error, OverflowError) as error:
             raise ValueError(f"the command lies in memory that is not there: {error}") from None
     return command[:_NAME_BYTES].partition(b"\0")[0], config
@@ -100,10 +100,12 @@ class ImportedPools:
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
-        self._last: tuple[list[str], int, dict[bytes, Config]] = [], 0, {}
+        self._last: tuple[list[str], int, dict[bytes, ZfsConfig]] = [], 0, {}
 
-    def all(self) -> dict[bytes, Config]:
-        """List them by name, without their auxiliary disks. Raises OSError, ValueError.
+    def configs(self) -> dict[bytes, ZfsConfig]:
+        """Return the imported pools by name, without their auxiliary disks.
+
+        Raises OSError, ValueError.
 
         The answer costs nothing while ZFS's generation stays the same. A read-only import does not raise that number,
         so the names are compared too.
@@ -113,20 +115,23 @@ class ImportedPools:
             return {}
         before, generation, configs = self._last
         with contextlib.suppress(FileExistsError):
-            answer, generation = self._ask(_CONFIGS, b"", generation if names == before else 0)
+            answer, generation = self._ioctl(_CONFIGS, b"", generation if names == before else 0)
             configs = {name: parse_config(each) for name, each in answer.items() if isinstance(each, dict)}
             self._last = names, generation, configs
         return configs
 
-    def whole(self, name: bytes) -> Config:
+    def full_config(self, name: bytes) -> ZfsConfig:
         """Describe one pool with its auxiliary disks. Raises OSError, ValueError.
 
         An export fails at that moment, so this is only for a command that works on the pool anyway.
         """
-        return parse_config(self._ask(_STATS, name, 0)[0])
+        return parse_config(self._ioctl(_STATS, name, 0)[0])
 
     def is_suspended(self, name: bytes) -> bool:
-        """Tell whether a pool has lost too many disks, and waits for ``zpool clear``. Raises OSError."""
+        """Return True if a pool has lost too many disks, and waits for ``zpool clear``.
+
+        Raises OSError.
+        """
         try:
             return (self._root / _KSTATS / os.fsdecode(name) / "state").read_bytes().startswith(b"SUSPENDED")
         except FileNotFoundError:
@@ -139,10 +144,10 @@ class ImportedPools:
         except FileNotFoundError:
             return []
 
-    def _ask(self, number: int, name: bytes, cookie: int) -> tuple[Nvlist, int]:
+    def _ioctl(self, number: int, name: bytes, cookie: int) -> tuple[Nvlist, int]:
         size = 1 << 16
         with (self._root / "dev/zfs").open("rb", buffering=0) as control:
-            while size <= _MOST_BYTES:
+            while size <= _MAX_CONFIG_BYTES:
                 answer = ctypes.create_string_buffer(size)
                 command = bytearray(name[: _NAME_BYTES - 1].ljust(_COMMAND_BYTES, b"\0"))
                 struct.pack_into("=QQ", command, _ANSWER_AT, ctypes.addressof(answer), size)
@@ -154,5 +159,5 @@ class ImportedPools:
                         raise
                     size *= 4
                 else:
-                    return nvlist.native(answer.raw), struct.unpack_from("=Q", command, _COOKIE_AT)[0]
-        raise ValueError(f"the configuration is longer than {_MOST_BYTES} bytes")
+                    return nvlist.parse_native(answer.raw), struct.unpack_from("=Q", command, _COOKIE_AT)[0]
+        raise ValueError(f"the configuration is longer than {_MAX_CONFIG_BYTES} bytes")

@@ -15,15 +15,15 @@ from functools import partial
 from typing import Protocol
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.outlasting import outlasts
-from enforcer.model.reservations.reservation import Abilities, Kind, Report
+from enforcer.model.outlasting import outlasts_keys
+from enforcer.model.reservations.reservation import ReservationCapabilities, ReservationReport, ReservationType
 from enforcer.storage.commands import nvme as nvme_commands
 from enforcer.storage.commands import sending
-from enforcer.storage.commands.nvme import SPC_TYPES, Namespace, Status
+from enforcer.storage.commands.nvme import SPC_TYPES, NvmeNamespace, NvmeReservationStatus
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.marks import medium, reservation
-from enforcer.storage.marks.marks import Damaged
-from enforcer.storage.paths import readable
+from enforcer.storage.marks.marks import DamagedMark
+from enforcer.storage.paths import open_live
 
 TRIES = 8  # of what only a race makes fail
 SG_SCSI_RESET, _LUN_ONLY = 0x2284, 0x101  # SG_SCSI_RESET_DEVICE | SG_SCSI_RESET_NO_ESCALATE, include/scsi/sg.h
@@ -37,11 +37,11 @@ _WITHOUT_DATA = (struct.pack(">B6xHx", 0x35, 1), struct.pack(">B9x", 0x2A))
 _NVME_TYPES = {spc: nvme for nvme, spc in SPC_TYPES.items()}
 
 
-def unsupported(what: str = "it knows no reservations") -> OSError:
-    return OSError(errno.ENOTSUP, what)
+def unsupported_error(message: str = "it knows no reservations") -> OSError:
+    return OSError(errno.ENOTSUP, message)
 
 
-def _taken() -> FileExistsError:
+def _foreign_key_error() -> FileExistsError:
     return FileExistsError(errno.EEXIST, "a path has the key of another node or program")
 
 
@@ -51,31 +51,38 @@ def _or_unsupported(*, changes: bool) -> Iterator[None]:
     try:
         yield
     except sending.Unsupported:
-        raise unsupported("it refuses a reservation command") if changes else unsupported() from None
+        raise unsupported_error("it refuses a reservation command") if changes else unsupported_error() from None
     except OSError as error:
-        raise unsupported() if error.errno in sending.NOT_PASSED_ON else error from None
+        raise unsupported_error() if error.errno in sending.NO_PASSTHROUGH_ERRNOS else error from None
 
 
-class Port(Protocol):
-    """One open path. False stands for a reservation conflict. All raise OSError; ENOTSUP for an unknown command.
+class ReservationPort(Protocol):
+    """Reservation commands on one open path.
+
+    False stands for a reservation conflict. All methods raise OSError; ENOTSUP for an unknown command.
 
     Each change of a registration says anew whether the whole LUN keeps its reservation over a loss of power.
     """
 
-    def report(self) -> Report: ...
+    def report(self) -> ReservationReport: ...
 
-    def abilities(self) -> Abilities: ...
+    def abilities(self) -> ReservationCapabilities: ...
 
     def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
-        """Give the path this key. With ``replacing``, raise FileExistsError if it has another key than these."""
+        """Give the path this key.
+
+        With ``replacing``, raise FileExistsError if it has another key than these.
+        """
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
         """Change the path's key, if it is ``old``. The new key 0 unregisters."""
 
-    def reserve(self, key: int, kind: Kind) -> bool: ...
+    def reserve(self, key: int, kind: ReservationType) -> bool: ...
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
-        """Remove every registration of ``victim``, and take its reservation. ``abort``: wait for its commands.
+    def preempt(self, key: int, victim: int, kind: ReservationType, *, abort: bool, repeatable: bool = False) -> bool:
+        """Remove every registration of ``victim``, and take its reservation.
+
+        With ``abort``, wait for its commands.
 
         ``repeatable``: the answer proves nothing, because no other node has the key ``victim``.
         """
@@ -83,8 +90,8 @@ class Port(Protocol):
     def reset(self) -> None:
         """End the commands of all hosts that are inside the storage."""
 
-    def refuses(self) -> bool:
-        """Tell whether the storage refuses a command that counts as a write, and changes no data."""
+    def refuses_writes(self) -> bool:
+        """Return True if the storage refuses a command that counts as a write, but changes no data."""
 
 
 class ScsiPort:
@@ -93,46 +100,46 @@ class ScsiPort:
     def __init__(self, disk: OpenDisk) -> None:
         self._disk = disk
 
-    def report(self) -> Report:
+    def report(self) -> ReservationReport:
         for _ in range(TRIES):
             keys, held = self._read(_READ_KEYS), self._read(_READ_RESERVATION)
             if keys[:4] != held[:4]:
                 continue  # the generation: a key has changed between the two
             try:
-                found = reservation.reservation(held) or reservation.Reservation(0, 0)
-                listed = reservation.keys(keys)
-                return Report(found.type, found.key, frozenset(listed), listed)
-            except Damaged as error:
+                found = reservation.parse_reservation(held) or reservation.Reservation(0, 0)
+                listed = reservation.parse_keys(keys)
+                return ReservationReport(found.type, found.key, frozenset(listed), listed)
+            except DamagedMark as error:
                 raise OSError(errno.EPROTO, str(error)) from error
         raise OSError(errno.EAGAIN, "its keys change again and again")
 
-    def abilities(self) -> Abilities:
+    def abilities(self) -> ReservationCapabilities:
         data = self._read(_REPORT_CAPABILITIES).ljust(8, b"\0")
-        told = bool(data[3] & 0x80)  # TMV: the mask of types is valid
-        kinds = frozenset(kind for kind in Kind if not told or data[4] >> kind & 1)
-        return Abilities(kinds, bool(data[2] & 1), bool(data[3] & 1))
+        is_mask_valid = bool(data[3] & 0x80)  # TMV: the mask of types is valid
+        kinds = frozenset(kind for kind in ReservationType if not is_mask_valid or data[4] >> kind & 1)
+        return ReservationCapabilities(kinds, bool(data[2] & 1), bool(data[3] & 1))
 
     def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
         if replacing is not None:
             # The key itself comes last: some arrays register all paths of one adapter at once.
             if not any(self.rekey(old, key, persist=persist) for old in (0, *sorted({*replacing} - {key}), key)):
-                raise _taken()
+                raise _foreign_key_error()
         elif not self._change(_REGISTER_AND_IGNORE, 0, 0, key, persist=persist):
             raise OSError(errno.EBUSY, "the key was not registered")
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
         return self._change(_REGISTER, 0, old, new, persist=persist)
 
-    def reserve(self, key: int, kind: Kind) -> bool:
+    def reserve(self, key: int, kind: ReservationType) -> bool:
         return self._change(_RESERVE, kind, key, 0)
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
+    def preempt(self, key: int, victim: int, kind: ReservationType, *, abort: bool, repeatable: bool = False) -> bool:
         return self._change(_PREEMPT_AND_ABORT if abort else _PREEMPT, kind, key, victim, repeatable=repeatable)
 
     def reset(self) -> None:
         self._disk.ioctl(SG_SCSI_RESET, struct.pack("i", _LUN_ONLY))
 
-    def refuses(self) -> bool:
+    def refuses_writes(self) -> bool:
         for cdb in _WITHOUT_DATA:
             try:
                 if not self._send(cdb, b"", repeatable=True):
@@ -142,12 +149,15 @@ class ScsiPort:
                     raise
         return False
 
-    def _release(self, key: int, kind: Kind, *, persist: bool) -> None:
-        """End a reservation that has outlasted ``key``, unless another node has taken it or joined it meanwhile."""
+    def _release(self, key: int, kind: ReservationType, *, persist: bool) -> None:
+        """End a reservation that has outlasted ``key``.
+
+        It stays if another node has taken it or joined it meanwhile.
+        """
 
         def is_held_alone() -> bool:
             now = self.report()
-            return now.held_by(key) and (kind is not Kind.WEAR or now.keys == {key})
+            return now.held_by(key) and (kind is not ReservationType.WEAR or now.keys == {key})
 
         self.register(key, persist=persist, replacing=())
         try:
@@ -159,7 +169,7 @@ class ScsiPort:
                     raise
             if is_held_alone():
                 # This login takes the reservation. For a shared one, only the victim 0 does that.
-                self.preempt(key, 0 if kind is Kind.WEAR else key, kind, abort=False)
+                self.preempt(key, 0 if kind is ReservationType.WEAR else key, kind, abort=False)
                 self.register(key, persist=persist, replacing=())
                 self._change(_RELEASE, kind, key, 0)
         finally:
@@ -170,7 +180,7 @@ class ScsiPort:
         with _or_unsupported(changes=False):
             data = sending.scsi_in(self._disk, cdb, medium.ANSWER_BYTES)
         if data is None:
-            raise unsupported("it is reserved in the old way of SCSI-2")
+            raise unsupported_error("it is reserved in the old way of SCSI-2")
         return data
 
     def _change(
@@ -189,18 +199,20 @@ class ScsiPort:
 class NvmePort:
     """An NVMe namespace. A registration is that of the host, so it covers all paths and reconnections."""
 
-    def __init__(self, namespace: Namespace) -> None:
+    def __init__(self, namespace: NvmeNamespace) -> None:
         self.namespace = namespace
 
-    def report(self) -> Report:
+    def report(self) -> ReservationReport:
         found = self._status()
-        holder = next((host.key for host in found.hosts if host.holds), 0) if 0 < found.type < Kind.WEAR else 0
-        return Report(found.type, holder, frozenset(host.key for host in found.hosts))
+        holder = (
+            next((host.key for host in found.hosts if host.holds), 0) if 0 < found.type < ReservationType.WEAR else 0
+        )
+        return ReservationReport(found.type, holder, frozenset(host.key for host in found.hosts))
 
-    def abilities(self) -> Abilities:
+    def abilities(self) -> ReservationCapabilities:
         bits = self.namespace.capabilities()
-        kinds = frozenset(kind for kind in Kind if bits >> _NVME_TYPES[kind] & 1)
-        return Abilities(kinds, bool(bits & 1), self._status().persists)
+        kinds = frozenset(kind for kind in ReservationType if bits >> _NVME_TYPES[kind] & 1)
+        return ReservationCapabilities(kinds, bool(bits & 1), self._status().persists)
 
     def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
         # A second try begins with the first command, which succeeds if the host has this key by then.
@@ -209,30 +221,30 @@ class NvmePort:
             return
         if replacing is not None:
             if not any(send(_NVME_REPLACE, old) for old in sorted(replacing)):
-                raise _taken()
+                raise _foreign_key_error()
         elif not send(_NVME_REPLACE | _NVME_ANY_KEY, 0):
             raise OSError(errno.EBUSY, "the key was not registered")
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
         return self._register(_NVME_REPLACE if new else _NVME_UNREGISTER, old, new, persist, repeatable=old == new)
 
-    def reserve(self, key: int, kind: Kind) -> bool:
+    def reserve(self, key: int, kind: ReservationType) -> bool:
         # The holder may acquire its own reservation again.
         return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8, key, 0, repeatable=True)
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
+    def preempt(self, key: int, victim: int, kind: ReservationType, *, abort: bool, repeatable: bool = False) -> bool:
         cdw10 = _NVME_TYPES[kind] << 8 | (2 if abort else 1)
         return self._send(_NVME_ACQUIRE, cdw10, key, victim, repeatable=repeatable)
 
     def reset(self) -> None:
-        raise unsupported("NVMe has no reset that waits for another host's commands")
+        raise unsupported_error("NVMe has no reset that waits for another host's commands")
 
-    def refuses(self) -> bool:
-        raise unsupported("all paths of an NVMe host have one registration")
+    def refuses_writes(self) -> bool:
+        raise unsupported_error("all paths of an NVMe host have one registration")
 
-    def _status(self) -> Status:
+    def _status(self) -> NvmeReservationStatus:
         if (found := self.namespace.status()) is None:
-            raise unsupported()
+            raise unsupported_error()
         return found
 
     def _register(self, action: int, old: int, new: int, persist: bool, *, repeatable: bool) -> bool:
@@ -242,35 +254,43 @@ class NvmePort:
         try:
             return not self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other), repeatable=repeatable)
         except sending.Unsupported:
-            raise unsupported("it refuses a reservation command") from None
+            raise unsupported_error("it refuses a reservation command") from None
 
 
-def unregister(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> bool:
-    """Remove these keys, also from dead paths and from logins that are over, and end a reservation that only they hold.
+def unregister(
+    port: ReservationPort, keys: Collection[int], kind: ReservationType, spare: int, *, persist: bool
+) -> bool:
+    """Remove these keys, and end a reservation that only they hold.
 
-    Tell whether that has taken a RELEASE. Raises OSError; ENOTEMPTY if the storage keeps a key or that reservation.
+    The keys go also from dead paths and from logins that are over. Returns True if that has taken a RELEASE. Raises
+    OSError; ENOTEMPTY if the storage keeps a key or that reservation.
     """
     ours, released = {*keys, spare}, False
     # istgt may drop another node's key along with ours. That node, or one that it holds back, needs the reservation.
-    alone = kind is not Kind.WEAR or port.report().keys <= ours
+    alone = kind is not ReservationType.WEAR or port.report().keys <= ours
     before = sys.maxsize
     while True:
-        _remove(port, keys, kind, spare, persist=persist)
+        _remove_keys(port, keys, kind, spare, persist=persist)
         report = port.report()
-        if alone and isinstance(port, ScsiPort) and outlasts(report, ours):
-            port._release(report.holder or spare, Kind(report.type), persist=persist)
+        if alone and isinstance(port, ScsiPort) and outlasts_keys(report, ours):
+            port._release(report.holder or spare, ReservationType(report.type), persist=persist)
             report, released = port.report(), True
-        left = sum(key in ours for key in report.listed)
-        if not 0 < left < before:  # istgt removes only every second registration of a key
+        remaining = sum(key in ours for key in report.listed)
+        if not 0 < remaining < before:  # istgt removes only every second registration of a key
             break
-        before = left
-    if outlasts(report, ours) or report.keys & ours:
+        before = remaining
+    if outlasts_keys(report, ours) or report.keys & ours:
         raise OSError(errno.ENOTEMPTY, "the storage keeps a key or its reservation")
     return released
 
 
-def _remove(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> None:
-    """No path can unregister another. So this one takes the ``spare`` key, preempts the others, and unregisters."""
+def _remove_keys(
+    port: ReservationPort, keys: Collection[int], kind: ReservationType, spare: int, *, persist: bool
+) -> None:
+    """Register the ``spare`` key, preempt the others, and unregister.
+
+    That is needed because no path can unregister another.
+    """
     if isinstance(port, NvmePort) and len(keys) == 1 and port.rekey(min(keys), 0, persist=persist):
         return
     port.register(spare, persist=persist, replacing=keys)
@@ -282,8 +302,8 @@ def _remove(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persis
 
 
 @contextmanager
-def opened(disks: DiskAccess, dev: DevNum) -> Iterator[Port]:
-    """The port of a path. Raises OSError."""
-    with readable(disks, dev) as disk:
-        namespace = nvme_commands.namespace(disk)
+def open_port(disks: DiskAccess, dev: DevNum) -> Iterator[ReservationPort]:
+    """Open the port of a path. Raises OSError."""
+    with open_live(disks, dev) as disk:
+        namespace = nvme_commands.namespace_of(disk)
         yield NvmePort(namespace) if namespace is not None else ScsiPort(disk)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The names by which storage tells this node from others: iSCSI initiator names and NVMe host identifiers.
+"""The names by which storage recognises this node: iSCSI initiator names and NVMe host ids.
 
 They come from files in /etc, so a clone has the same. A reservation cannot keep two such nodes apart.
 """
@@ -18,13 +18,13 @@ NVME = "nvme."
 
 
 def of_node(root: Path) -> frozenset[str]:
-    """Those of all sessions and controllers."""
+    """Return the initiator names of all sessions and controllers."""
     classes = root / "sys/class"
     return _read(classes.glob("iscsi_session/*/initiatorname")) | _read(classes.glob("nvme/*/hostid"))
 
 
 def of_disk(root: Path, name: str) -> frozenset[str]:
-    """Those by which a disk is reached. Fibre Channel, SAS and PCIe have none."""
+    """Return the initiator names by which a disk is reached. Fibre Channel, SAS and PCIe have none."""
     disk = root / "sys/block" / name
     with suppress(sysfs.Unreadable):
         if name.startswith("nvme"):
@@ -35,12 +35,12 @@ def of_disk(root: Path, name: str) -> frozenset[str]:
 
 
 def of_host(identifier: bytes) -> str:
-    """The name of an NVMe host identifier."""
+    """Return the initiator name for an NVMe host identifier."""
     return NVME + identifier.hex()
 
 
 def is_zero(initiator: str) -> bool:
-    """True for the host identifier that stands for none."""
+    """Return True for the host identifier that stands for none."""
     return initiator.startswith(NVME) and not initiator.removeprefix(NVME).strip("0")
 
 

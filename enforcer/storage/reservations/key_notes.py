@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Notes of what this node's reservations leave behind. A way out reads them, because it may have no daemon to ask."""
+"""Notes of what this node's reservations leave behind.
+
+The offline cleanup reads them, because it may have no daemon to ask.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ _FLUSH_S = 0.5
 
 
 def withheld_paths(run_dir: Path) -> set[tuple[str, str]]:
-    """List the paths that the daemon keeps out of their maps, each after its LUN. multipathd has forgotten them."""
+    """List the paths that the daemon keeps out of their maps, each after its LUN.
+
+    multipathd has forgotten them.
+    """
     try:
         return {line.partition(" ")[::2] for line in (run_dir / WITHHELD).read_text().splitlines()}
     except (OSError, ValueError):
@@ -32,7 +38,7 @@ def withheld_paths(run_dir: Path) -> set[tuple[str, str]]:
 
 
 def is_in_rosters(run_dir: Path) -> bool:
-    """Tell whether a roster listed this boot, in any role, when the daemon read it last."""
+    """Return True if a roster listed this boot, in any role, when the daemon read it last."""
     try:
         return any(not note.name.startswith(".") for note in (run_dir / _KEYS).iterdir())
     except OSError:
@@ -48,13 +54,15 @@ class KeyNote:
 
 
 class KeyNotes:
-    """No method raises. A note that is missing only makes a way out more careful.
+    """The notes of this node's keys.
+
+    No method raises. A missing note only makes the offline cleanup more careful.
 
     The list of LUNs lies on a disk that may be slow. So an event loop has a thread write it, one version at a time.
     """
 
     def __init__(self, run_dir: Path, state_dir: Path | None) -> None:
-        """Without a ``state_dir``, no note outlasts the boot."""
+        """Load the notes. Without a ``state_dir``, no note outlasts the boot."""
         self._keys = run_dir / _KEYS
         self._file = (state_dir or run_dir) / _LUNS
         self._luns: frozenset[str] = frozenset()
@@ -76,16 +84,19 @@ class KeyNotes:
         return self._luns
 
     def add(self, lun: str) -> None:
-        """Note a LUN. Wait for :meth:`saved` before a key is registered there."""
-        self._keep(self._luns | {lun})
+        """Note a LUN. Call :meth:`wait_saved` before a key is registered there."""
+        self._set_luns(self._luns | {lun})
 
-    async def saved(self, lun: str) -> None:
+    async def wait_saved(self, lun: str) -> None:
         """Wait until the file has a LUN that was added, or that write has failed."""
         while lun in self._luns and lun not in self._saved:
             await asyncio.wait({self._save_soon()})
 
     async def flush(self) -> None:
-        """Wait a moment for all writes. A way out may follow at once, but no lease is kept for a slow disk."""
+        """Wait a moment for all writes.
+
+        An offline cleanup may follow at once, but no lease is kept for a slow disk.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_FLUSH_S):
                 while self._saving is not None and not self._saving.done():
@@ -93,11 +104,11 @@ class KeyNotes:
 
     def remove(self, lun: str) -> None:
         """Forget a LUN on which the storage has shown no key of this node."""
-        self._keep(self._luns - {lun})
+        self._set_luns(self._luns - {lun})
 
     def read(self, lun: str) -> KeyNote | None:
         try:
-            body = json.loads(self._place(lun).read_bytes())
+            body = json.loads(self._note_path(lun).read_bytes())
             return KeyNote(int(body["key"], 16), tuple(map(str, body["evicted"])))
         except (OSError, ValueError, KeyError, TypeError):
             return None
@@ -106,19 +117,19 @@ class KeyNotes:
         if lun in self._written and self._written[lun] == note:
             return
         with contextlib.suppress(OSError):
-            self._late_notes.attempt(self._place(lun), partial(self._write_note, lun, note))
+            self._late_notes.attempt(self._note_path(lun), partial(self._write_note, lun, note))
         self._written[lun] = note
 
     def _write_note(self, lun: str, note: KeyNote | None) -> None:
-        self._place(lun).unlink(missing_ok=True)  # first, so that a full disk leaves no outdated note
+        self._note_path(lun).unlink(missing_ok=True)  # first, so that a full disk leaves no outdated note
         if note is not None:
             reserve.make_folder(self._keys)
-            atomic_file.write(self._place(lun), json.dumps({"key": f"{note.key:#x}", "evicted": note.evicted}))
+            atomic_file.write(self._note_path(lun), json.dumps({"key": f"{note.key:#x}", "evicted": note.evicted}))
 
-    def _place(self, lun: str) -> Path:
+    def _note_path(self, lun: str) -> Path:
         return self._keys / quote(lun, safe="")
 
-    def _keep(self, luns: Collection[str]) -> None:
+    def _set_luns(self, luns: Collection[str]) -> None:
         if luns == self._luns:
             return
         self._luns = frozenset(luns)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The nodes whose keys this node has missed on a LUN. The note outlasts a reboot, as the wiring of the storage does."""
+"""Records the nodes whose keys this node has missed on a LUN.
+
+The note outlasts a reboot, as the wiring of the storage does.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ _FILE = "missed-keys.json"  # a list of pairs: LUN, node
 
 
 class MissedKeys:
-    """``pairs``: each LUN with such a node. No method raises."""
+    """The stored pairs of a LUN and a node whose key was missed there. No method raises."""
 
     def __init__(self, directory: Path) -> None:
         self._file = directory / _FILE
@@ -24,8 +27,8 @@ class MissedKeys:
         self._warned = False
         self.pairs = set(self._saved)
 
-    def on(self, lun: str) -> frozenset[str]:
-        """Name the nodes whose keys were missed on a LUN."""
+    def nodes_on(self, lun: str) -> frozenset[str]:
+        """Return the nodes whose keys were missed on a LUN."""
         return frozenset(node for each, node in self.pairs if each == lun)
 
     def save_soon(self) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells from sysfs what answers the commands to a SCSI disk: LIO, the target of Linux, or a hypervisor before it.
+"""Detects from sysfs if a SCSI disk is served by LIO, or passed through by a hypervisor.
 
 It sends no command, so it works while the storage hangs. Nothing here raises.
 """
@@ -25,8 +25,8 @@ _OWN_DRIVERS = ("ib_srp", "tcm_loopback")
 _HYPERVISOR_BUS = re.compile(r"/(virtio\d+|vscsi-\d+|vio|VMBUS:\w+|MSFT1000:\w+)/")
 
 
-def sign_of_lio(root: Path, name: str) -> str:
-    """Say what shows that a disk is served by LIO, or ""."""
+def lio_evidence(root: Path, name: str) -> str:
+    """Describe the evidence that a disk is served by LIO, the target of Linux, or return ""."""
     device = root / "sys/block" / name / "device"
     with suppress(sysfs.Unreadable):
         if sysfs.read_text(device / "vendor") == "LIO-ORG":
@@ -38,7 +38,10 @@ def sign_of_lio(root: Path, name: str) -> str:
 
 
 def is_passed_through(root: Path, name: str) -> bool:
-    """Tell whether a hypervisor is the initiator of a disk, and not this kernel. False for a disk that has gone."""
+    """Return True if a hypervisor, and not this kernel, is the initiator of a disk.
+
+    It is False for a disk that has gone.
+    """
     with suppress(sysfs.Unreadable):
         place = sysfs.real_path(root / "sys/block" / name / "device")
         host = re.search(r"/(host\d+)/", place)
@@ -52,7 +55,7 @@ def is_passed_through(root: Path, name: str) -> bool:
 
 
 def has_passed_through_disk(root: Path, dev: DevNum) -> bool:
-    """Tell the same of any disk below a device."""
+    """Return True if a hypervisor passes through any disk below a device."""
     with suppress(sysfs.Unreadable):
         layer = stack.read_layer(root, dev)
         if layer.below:
@@ -62,14 +65,14 @@ def has_passed_through_disk(root: Path, dev: DevNum) -> bool:
 
 
 def has_pending_commands(root: Path, name: str) -> bool:
-    """Tell whether this kernel waits for the answer to a command that it has sent by a disk."""
+    """Return True if this kernel waits for the answer to a command sent by this disk."""
     with suppress(sysfs.Unreadable):
         return bool(sysfs.read_int(root / "sys/block" / name / "device/device_busy"))
     return False
 
 
 def _is_virtual(root: Path) -> bool:
-    """Look for the CPU's flag, which only x86 has."""
+    """Check the CPU's hypervisor flag, which only x86 has."""
     with suppress(OSError), (root / "proc/cpuinfo").open(errors="replace") as lines:
         return "hypervisor" in next((line for line in lines if line.startswith("flags")), "").split()
     return False

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Whether somebody has a device open, as the kernel tells whoever opens it too."""
+"""Finds out whether a device is open or claimed, by opening it."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from enforcer.storage.disk_access import DiskAccess
 
 
 def probe_exclusive(disks: DiskAccess, dev: DevNum) -> bool | None:
-    """True if something on this node claims the device, False if nothing does, None if it cannot be told.
+    """Return True if something on this node claims the device, False if not, None if unknown.
 
-    ``open(O_RDONLY | O_EXCL)`` fails with EBUSY if a filesystem, swap or a stacking driver has claimed the
-    device, its disk or one of its partitions (bd_may_claim in block/bdev.c). While the probe is open, for
-    microseconds, it is a claim itself: a mount at that moment would get EBUSY. A device without medium or
-    driver is not claimed. Never raises.
+    ``open(O_RDONLY | O_EXCL)`` fails with EBUSY if a filesystem, swap or a stacking driver has claimed the device, its
+    disk or one of its partitions (bd_may_claim in block/bdev.c). While the probe is open, for microseconds, it is a
+    claim itself: a mount at that moment would get EBUSY. A device without medium or driver is not claimed. Never
+    raises.
     """
     try:
         with disks.opened(dev, os.O_RDONLY | os.O_EXCL):
@@ -30,9 +30,10 @@ def probe_exclusive(disks: DiskAccess, dev: DevNum) -> bool | None:
         return None
 
 
-def look(disks: DiskAccess, dev: DevNum) -> None:
-    """Open the device for reading and ask its block size (BLKSSZGET): harmless, and seen by the programs in the kernel,
-    which then write down how many have it open. Raises OSError.
+def refresh_open_count(disks: DiskAccess, dev: DevNum) -> None:
+    """Make the kernel programs record how many openers the device has.
+
+    It opens the device for reading and asks for its block size (BLKSSZGET), which is harmless. Raises OSError.
     """
     with disks.opened(dev) as disk:
         disk.ioctl(BLKSSZGET, bytes(4))

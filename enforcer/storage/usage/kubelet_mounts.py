@@ -13,11 +13,14 @@ from enforcer.linux import mountinfo
 from enforcer.linux.files.small_file import content
 from enforcer.model.disks.resource import DevNum
 
-MOST_ARGUMENTS = 64
+MAX_ARGUMENTS = 64
 
 
 class KubeletMount(NamedTuple):
-    """``raw``: the device node itself is bound there, for a volume of the mode Block."""
+    """One mount of the kubelet.
+
+    With ``raw``, the device node itself is bound there, for a volume of the mode Block.
+    """
 
     dev: DevNum
     path: str
@@ -25,18 +28,21 @@ class KubeletMount(NamedTuple):
 
 
 def kubelet_mounts(root: Path) -> list[KubeletMount]:
-    """Read this process's mounts. It touches no path outside /dev, so no dead disk makes it hang. Raises OSError."""
+    """Find the kubelet's mounts among those of this process.
+
+    It touches no path outside /dev, so no dead disk makes it hang. Raises OSError.
+    """
     lines = (root / "proc/self/mountinfo").read_bytes().split(b"\n")
     found = []
     for entry in mountinfo.parse(b"\n".join(line for line in lines if b"/kubernetes.io" in line)):
         raw = entry.fstype == b"devtmpfs"
         node = b"/dev" + entry.root if raw else entry.source  # btrfs shows no device number of its own
-        if dev := DevNum(entry.major, entry.minor) if entry.major else _number(root, node):
+        if dev := DevNum(entry.major, entry.minor) if entry.major else _device_number(root, node):
             found.append(KubeletMount(dev, os.fsdecode(entry.target), raw))
     return found
 
 
-def _number(root: Path, node: bytes) -> DevNum | None:
+def _device_number(root: Path, node: bytes) -> DevNum | None:
     try:
         found = Path(f"{root}{os.fsdecode(node)}").stat() if node.startswith(b"/dev/") else None
     except OSError:
@@ -44,7 +50,7 @@ def _number(root: Path, node: bytes) -> DevNum | None:
     return DevNum(os.major(found.st_rdev), os.minor(found.st_rdev)) if found and stat.S_ISBLK(found.st_mode) else None
 
 
-def looped_for_writing(root: Path) -> set[str]:
+def writable_loop_files(root: Path) -> set[str]:
     """List the paths that a loop device holds open for writing. Raises nothing."""
     found = set()
     for loop in (root / "sys/block").glob("loop*"):
@@ -54,9 +60,9 @@ def looped_for_writing(root: Path) -> set[str]:
     return found
 
 
-def arguments(root: Path, tid: int) -> list[str]:
+def read_arguments(root: Path, tid: int) -> list[str]:
     """Read a task's command line; nothing if it is gone. Raises nothing."""
     try:
-        return [*map(os.fsdecode, content(f"{root}/proc/{tid}/cmdline").split(b"\0")[:MOST_ARGUMENTS])]
+        return [*map(os.fsdecode, content(f"{root}/proc/{tid}/cmdline").split(b"\0")[:MAX_ARGUMENTS])]
     except OSError:
         return []

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What is in use on this node already, before or beside enforcement.
+"""Scans this node for uses that exist already, before or beside enforcement.
 
-The kernel's ledger starts when the programs are attached; a mount from the initramfs is older. So at start,
-and whenever tables disagree, the same facts are gathered from /proc, sysfs and configfs. Each list is blind
-somewhere: a lazily unmounted filesystem is in no mountinfo, a mount namespace kept alive by a bind mount
-alone belongs to no process, and ZFS is in no list at all. So the kernel programs are asked for the exclusive
-claim of each device too. They see all claims but not who has them, and no plain writers such as nvmet.
-Together: in use if any of them says so; free only if an exclusive open (``exclusive_open.py``) says so as well.
+The kernel's ledger starts when the programs are attached; a mount from the initramfs is older. So at start, and
+whenever tables disagree, the same facts are gathered from /proc, sysfs and configfs. Each list is blind somewhere: a
+lazily unmounted filesystem is in no mountinfo, a mount namespace kept alive by a bind mount alone belongs to no
+process, and ZFS is in no list at all. So the kernel programs are asked for the exclusive claim of each device too. They
+see all claims but not who has them, and no plain writers such as nvmet. Together: in use if any of them says so; free
+only if an exclusive open (``exclusive_open.py``) says so as well.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from enforcer.linux.files.file_stat import ASK_THEIR_SERVER, cached_stat
+from enforcer.linux.files.file_stat import UNCACHED_FSTYPES, cached_stat
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts, nodes
-from enforcer.storage.gate_questions import Claimant
+from enforcer.storage.gate_questions import ExclusiveOwner
 from enforcer.storage.mounts import Mount
 from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
 from enforcer.storage.usage.exports import ExportedDevices
@@ -34,16 +34,16 @@ from enforcer.util.escape import from_bytes
 
 MOUNTED_AT = "mounted at "
 READ_ONLY = " (read-only)"
-_SILENT_S = 10.0  # a filesystem that has not described a file within this time has a dead server
+_HUNG_S = 10.0  # a filesystem that has not described a file within this time has a dead server
 _FDINFO = re.compile(rb"flags:\s*([0-7]+)(?:\nmnt_id:\s*(\d+))?")
-_OF_NODES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over
+_NODE_FSTYPES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over
 _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 _SHORTAGE_PAUSE_S = 0.1
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Writer:
+class WritingProcess:
     """A process that has the device's node open for writing."""
 
     pid: int
@@ -58,7 +58,7 @@ class Usage:
     fstypes: set[str] = field(default_factory=set)
     swap: bool = False
     holders: tuple[str, ...] = ()  # kernel names of devices stacked on it
-    writers: list[Writer] = field(default_factory=list)
+    writers: list[WritingProcess] = field(default_factory=list)
     read_only: bool = False  # the filesystem that is mounted from it
     export: str = ""  # "LIO as iblock_0/lun"
     claimed: bool = False  # exclusively, and by none of the above
@@ -66,8 +66,8 @@ class Usage:
     # See read_again(). None of them waits for a disk.
     _sources: list[Callable[[], Usage]] = field(default_factory=list, init=False, compare=False, repr=False)
 
-    def sentence(self) -> str:
-        """One clause for ``Device.in_use``: the plainest use that there is, or ""."""
+    def describe(self) -> str:
+        """Describe the plainest use in one clause, for ``Device.in_use``; "" if there is none."""
         if self.mounted_at:
             return f"{MOUNTED_AT}{self.mounted_at[0]}{READ_ONLY if self.read_only else ''}"
         if self.swap:
@@ -89,8 +89,8 @@ class _Descriptor(NamedTuple):
     mount_id: int
 
 
-class Stats:
-    """Describes open files, and knows on which mounts a thread waits for that.
+class FileStatter:
+    """Calls stat on open files, and tracks the mounts on which a thread waits for that.
 
     A mount that is in no table any more does not tell its type, and may ask a dead server.
     """
@@ -98,31 +98,30 @@ class Stats:
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[int, float]] = {}  # by thread: the mount, and since when
 
-    def of(self, file: str, mount_id: int) -> os.stat_result:
-        """Describe a file of this mount. Raises OSError."""
+    def stat(self, file: str, mount_id: int) -> os.stat_result:
+        """Call stat on a file of this mount. Raises OSError."""
         self._waiting[threading.get_ident()] = mount_id, time.monotonic()
         try:
             return cached_stat(file)
         finally:
             del self._waiting[threading.get_ident()]
 
-    def silent(self) -> set[tuple[int, float]]:
+    def hung_mounts(self) -> set[tuple[int, float]]:
         """List the mounts that have kept a thread waiting for long, each with the beginning of that wait."""
-        return {each for each in self._waiting.copy().values() if time.monotonic() - each[1] >= _SILENT_S}
+        return {each for each in self._waiting.copy().values() if time.monotonic() - each[1] >= _HUNG_S}
 
 
 def scan(
     root: Path = Path("/"),
-    claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY,
+    claimant: Callable[[DevNum], ExclusiveOwner] = lambda _: ExclusiveOwner.NOBODY,
     exported: ExportedDevices | None = None,
-    stats: Stats | None = None,
+    stats: FileStatter | None = None,
 ) -> dict[DevNum, Usage]:
-    """Everything in use, by device; devices without a use are left out.
+    """Find all uses on this node, by device. Devices without a use are left out.
 
-    Mounts of every mount namespace that has a process, swap, holders, writers, and what ``claimant`` and
-    ``exported`` tell of. Needs root to be complete; what a caller may not see is passed over in silence, so an
-    unprivileged scan proves nothing. Scans that share ``stats`` pass over a mount on which one of them is stuck.
-    Never raises.
+    It finds the mounts of every mount namespace that has a process, swap, holders, writers, and what ``claimant`` and
+    ``exported`` report. It needs root to be complete. What a caller may not see is skipped silently, so an unprivileged
+    scan proves nothing. Scans that share ``stats`` skip a mount on which one of them is stuck. Never raises.
     """
     found: dict[DevNum, Usage] = {}
 
@@ -140,37 +139,40 @@ def scan(
         except Unreadable:
             devices = (mount.dev,) if mount.dev.major else ()
         for dev in devices:
-            entry = usage(dev, partial(_mount_again, file, mount))
+            entry = usage(dev, partial(_recheck_mount, file, mount))
             entry.fstypes.add(mount.fstype)
             entry.read_only = mount.options.split(b",")[0] == b"ro"
             if mount.shown_target not in entry.mounted_at:
                 entry.mounted_at.append(mount.shown_target)
     try:
         for dev in _swaps(root):
-            usage(dev, partial(_swap_again, root, dev)).swap = True
+            usage(dev, partial(_recheck_swap, root, dev)).swap = True
         for dev in all_devices(root):
             holders = _holders(root, dev)
             if holders:
-                usage(dev, partial(_holders_again, root, dev)).holders = holders
+                usage(dev, partial(_recheck_holders, root, dev)).holders = holders
     except Unreadable:
         pass
     if exported is not None:
         for dev, export in exported.find().items():
-            usage(dev, partial(_export_again, exported, dev)).export = export
-    for dev, writer, descriptor in _writers(processes, tables, stats or Stats()):
-        usage(dev, partial(_writer_again, descriptor, dev, writer)).writers.append(writer)
+            usage(dev, partial(_recheck_export, exported, dev)).export = export
+    for dev, writer, descriptor in _writers(processes, tables, stats or FileStatter()):
+        usage(dev, partial(_recheck_writer, descriptor, dev, writer)).writers.append(writer)
     for dev in claimed - found.keys():
         if _stays_claimed(root, dev, claimant):
-            usage(dev, partial(_claim_again, root, dev, claimant)).claimed = True
+            usage(dev, partial(_recheck_claim, root, dev, claimant)).claimed = True
     return found
 
 
-def read_again(used: Usage) -> Iterator[Usage]:
-    """Yield what is left of a finding of :func:`scan`, for one descriptor, mount or list at a time. Never raises."""
+def recheck(used: Usage) -> Iterator[Usage]:
+    """Yield what is left of a result of :func:`scan`, one descriptor, mount or list at a time.
+
+    Never raises.
+    """
     return (read() for read in used._sources)
 
 
-def _mount_again(file: Path, mount: Mount) -> Usage:
+def _recheck_mount(file: Path, mount: Mount) -> Usage:
     """Parse only the line of one mount, because a node may have thousands."""
     try:
         line = re.search(rb"^%d .*" % mount.id, file.read_bytes(), re.MULTILINE)
@@ -183,30 +185,33 @@ def _mount_again(file: Path, mount: Mount) -> Usage:
 
 
 def _swaps(root: Path) -> list[DevNum]:
-    return [dev for path in mounts.swaps(root) for dev in mounts.node(root, path)]
+    return [dev for path in mounts.swaps(root) for dev in mounts.device_at(root, path)]
 
 
-def _swap_again(root: Path, dev: DevNum) -> Usage:
+def _recheck_swap(root: Path, dev: DevNum) -> Usage:
     try:
         return Usage(swap=dev in _swaps(root))
     except Unreadable:
         return Usage()
 
 
-def _holders_again(root: Path, dev: DevNum) -> Usage:
+def _recheck_holders(root: Path, dev: DevNum) -> Usage:
     return Usage(holders=_holders(root, dev))
 
 
-def _export_again(exported: ExportedDevices, dev: DevNum) -> Usage:
-    return Usage(export=exported.find_again(dev))
+def _recheck_export(exported: ExportedDevices, dev: DevNum) -> Usage:
+    return Usage(export=exported.find_one(dev))
 
 
-def _claim_again(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claimant]) -> Usage:
+def _recheck_claim(root: Path, dev: DevNum, claimant: Callable[[DevNum], ExclusiveOwner]) -> Usage:
     return Usage(claimed=_stays_claimed(root, dev, claimant))
 
 
-def _writer_again(file: _Descriptor, dev: DevNum, writer: Writer) -> Usage:
-    """A file of another mount is not looked at, because its server may be dead."""
+def _recheck_writer(file: _Descriptor, dev: DevNum, writer: WritingProcess) -> Usage:
+    """Check that a descriptor still writes to the device.
+
+    A file of another mount is not touched, because its server may be dead.
+    """
     with contextlib.suppress(OSError):
         same_mount = _mount_if_writable(None, f"{file.process}/fdinfo/{file.number}") == file.mount_id
         if same_mount and nodes.number_of(cached_stat(f"{file.process}/fd/{file.number}")) == dev:
@@ -214,19 +219,19 @@ def _writer_again(file: _Descriptor, dev: DevNum, writer: Writer) -> Usage:
     return Usage()
 
 
-def _claimed(root: Path, claimant: Callable[[DevNum], Claimant]) -> set[DevNum]:
+def _claimed(root: Path, claimant: Callable[[DevNum], ExclusiveOwner]) -> set[DevNum]:
     """Find the claimed devices. A map is left to the list of holders, because it may only carry the device."""
     try:
-        return {dev for dev in all_devices(root) if claimant(dev) is Claimant.OTHER}
+        return {dev for dev in all_devices(root) if claimant(dev) is ExclusiveOwner.OTHER}
     except Unreadable:
         return set()
 
 
-def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claimant]) -> bool:
-    """Tell whether a device is claimed at a second look too, and not only for the sake of a partition.
+def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], ExclusiveOwner]) -> bool:
+    """Return True if a device is still claimed at a second check, and not just for a partition.
 
-    The kernel lets nobody claim a disk while a partition of it is claimed. So the partitions are asked before and
-    after the disk: one of them may be mounted or unmounted just now.
+    The kernel lets nobody claim a disk while a partition of it is claimed. So the partitions are asked before and after
+    the disk: one of them may be mounted or unmounted just now.
     """
     try:
         directory = device_dir(root, dev)
@@ -236,12 +241,12 @@ def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claiman
         return False
 
     def for_partition() -> bool:
-        return any(claimant(part) is not Claimant.NOBODY for part in partitions)
+        return any(claimant(part) is not ExclusiveOwner.NOBODY for part in partitions)
 
-    return not for_partition() and claimant(dev) is Claimant.OTHER and not for_partition()
+    return not for_partition() and claimant(dev) is ExclusiveOwner.OTHER and not for_partition()
 
 
-def _despite_shortage(read: Callable[..., _T], *arguments: object) -> _T:
+def _retry_on_shortage(read: Callable[..., _T], *arguments: object) -> _T:
     """Repeat a read of /proc while descriptors or memory are short. Giving up would hide a writer."""
     while True:
         try:
@@ -254,7 +259,7 @@ def _despite_shortage(read: Callable[..., _T], *arguments: object) -> _T:
 
 def _processes(root: Path) -> list[Path]:
     try:
-        names = _despite_shortage(os.listdir, root / "proc")
+        names = _retry_on_shortage(os.listdir, root / "proc")
     except OSError:
         return []
     found = [root / "proc" / name for name in names if name.isascii() and name.isdigit()]
@@ -262,7 +267,7 @@ def _processes(root: Path) -> list[Path]:
 
 
 def _namespace(process: Path) -> str:
-    """``mnt:[4026531841]``, or "" if the process is gone or not ours to look at."""
+    """Return a name like ``mnt:[4026531841]``; "" if the process is gone or not readable."""
     try:
         return str((process / "ns/mnt").readlink())
     except OSError:
@@ -298,43 +303,43 @@ def _comm(process: Path) -> str:
 
 
 def _writers(
-    processes: list[Path], tables: Mapping[Path, tuple[Mount, ...]], stats: Stats
-) -> list[tuple[DevNum, Writer, _Descriptor]]:
+    processes: list[Path], tables: Mapping[Path, tuple[Mount, ...]], stats: FileStatter
+) -> list[tuple[DevNum, WritingProcess, _Descriptor]]:
     """Find the processes that have a block device open for writing."""
     types = {mount.id: mount.fstype for table in tables.values() for mount in table}
-    remote = {mount_id for mount_id, fstype in types.items() if fstype.startswith(ASK_THEIR_SERVER)}
+    remote = {mount_id for mount_id, fstype in types.items() if fstype.startswith(UNCACHED_FSTYPES)}
     while True:
-        silent = {each for each in stats.silent() if types.get(each[0]) not in _OF_NODES}
-        passed_over = remote | {mount_id for mount_id, _ in silent}
+        hung = {each for each in stats.hung_mounts() if types.get(each[0]) not in _NODE_FSTYPES}
+        skipped = remote | {mount_id for mount_id, _ in hung}
         found = [
-            (dev, Writer(int(process.name), _comm(process)), file)
+            (dev, WritingProcess(int(process.name), _comm(process)), file)
             for process in processes
-            for dev, file in _written_by(process, passed_over, stats).items()
+            for dev, file in _written_by(process, skipped, stats).items()
         ]
-        if silent <= stats.silent():  # otherwise a mount was only slow, and its files count
+        if hung <= stats.hung_mounts():  # otherwise a mount was only slow, and its files count
             return found
 
 
-def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> dict[DevNum, _Descriptor]:
+def _written_by(process: Path, skipped: Collection[int], stats: FileStatter) -> dict[DevNum, _Descriptor]:
     """Find the block devices that a process has open for writing, and a descriptor of each.
 
-    ``fdinfo`` (flags in octal, mnt_id: fs/proc/fd.c) is read first; it touches no filesystem. Only then is
-    the file itself looked at, and never on the mounts that are ``passed_over``.
+    ``fdinfo`` (flags in octal, mnt_id: fs/proc/fd.c) is read first, which touches no filesystem. Only then is stat
+    called on the file itself, and never on the mounts that are ``skipped``.
     """
     found: dict[DevNum, _Descriptor] = {}
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         # A node may have a million open files, so this loop does without pathlib and buffered files.
-        infos = _despite_shortage(os.open, process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
+        infos = _retry_on_shortage(os.open, process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, infos)
         links = f"{process}/fd/"
-        for name in _despite_shortage(os.listdir, infos):
+        for name in _retry_on_shortage(os.listdir, infos):
             try:
-                mount_id = _despite_shortage(_mount_if_writable, infos, name)
-                if mount_id is None or mount_id in passed_over:
+                mount_id = _retry_on_shortage(_mount_if_writable, infos, name)
+                if mount_id is None or mount_id in skipped:
                     continue
                 if not os.readlink(links + name).startswith("/"):  # noqa: PTH115 - a Path costs more than the call
                     continue
-                dev = nodes.number_of(stats.of(links + name, mount_id))
+                dev = nodes.number_of(stats.stat(links + name, mount_id))
             except OSError:
                 continue
             if dev is not None:

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``conflict/NODE`` in etcd: what a node uses although it is leased to another one.
+"""The ``conflict/NODE`` records in etcd: a node's uses of resources leased to another node.
 
-The record has no TTL. A node that falls silent may go on writing, and then it is the more dangerous; its record counts
-until the node itself takes it back, or its boot is proven over: a fencing fact, or the same machine in a later boot.
-It needs no session either, because it can only make things stricter. A write that arrives late is put right by the next
-round of its writer, which holds the record against what it has to say.
+The record has no TTL. A node that falls silent may go on writing, and is then even more dangerous. Its record counts
+until the node itself withdraws it, or its boot is proven over: by a fencing fact, or by the same machine in a later
+boot. It needs no session either, because it can only make things stricter. A late write is corrected by the next round
+of its writer, which compares the record with its current conflicts.
 """
 
 from __future__ import annotations
@@ -19,34 +19,37 @@ from enforcer.model.lease_facts import MAX_FACT
 from enforcer.stores.board import DoubleUse
 from enforcer.stores.etcd.connection.api import Etcd, KeyValue, delete, put
 from enforcer.stores.etcd.connection.client import EtcdCaller
-from enforcer.stores.etcd.record_copy import RecordCopy, Records
-from enforcer.stores.etcd.records import VERSION, Layout, read_fence, read_holder
+from enforcer.stores.etcd.record_copy import EtcdRecords, RecordCache
+from enforcer.stores.etcd.records import VERSION, KeyLayout, read_fence, read_holder
 from enforcer.util.errors import StoreUnavailable
 
 CALL_S = 3.0
-MOST = 100  # uses in one record; more of them say nothing new
+MAX_USES = 100  # uses in one record; more of them say nothing new
 
 
-class EtcdBoard:
-    """The Board of one cluster, as one node writes on it."""
+class EtcdConflictBoard:
+    """One node's access to the ConflictBoard of a cluster in etcd."""
 
-    def __init__(self, client: EtcdCaller, cluster: str, holder: Holder, copy: RecordCopy | None = None) -> None:
-        """``copy``: that of the store, if this node has one."""
-        self._etcd, self._layout, self._holder = Etcd(client), Layout(cluster), holder
-        self._copy = copy or RecordCopy(self._etcd, self._layout)
+    def __init__(self, client: EtcdCaller, cluster: str, holder: Holder, copy: RecordCache | None = None) -> None:
+        """Create the board. ``copy``: the store's record cache, if this node has one."""
+        self._etcd, self._layout, self._holder = Etcd(client), KeyLayout(cluster), holder
+        self._copy = copy or RecordCache(self._etcd, self._layout)
 
-    async def post(self, mine: Sequence[DoubleUse]) -> None:
+    async def publish_conflicts(self, mine: Sequence[DoubleUse]) -> None:
         key = self._layout.conflict(self._holder.node)
-        op = put(key, write(self._holder, mine[:MOST])) if mine else delete(key)
+        op = put(key, write_conflicts(self._holder, mine[:MAX_USES])) if mine else delete(key)
         await self._etcd.write([], [op], budget_s=CALL_S)
 
-    async def read(self) -> tuple[DoubleUse, ...]:
-        return uses(self._layout, await self._copy.read(budget_s=CALL_S))
+    async def read_conflicts(self) -> tuple[DoubleUse, ...]:
+        return current_conflicts(self._layout, await self._copy.read(budget_s=CALL_S))
 
 
-def uses(layout: Layout, now: Records) -> tuple[DoubleUse, ...]:
-    """What stands on the board, without those of boots that are proven over. Raises StoreUnavailable."""
-    found = [use for kv in now.below[layout.conflicts] for use in read(layout, kv)]
+def current_conflicts(layout: KeyLayout, now: EtcdRecords) -> tuple[DoubleUse, ...]:
+    """Return the published conflicts, except those of boots that are proven over.
+
+    Raises StoreUnavailable.
+    """
+    found = [use for kv in now.below[layout.conflicts] for use in read_conflict_record(layout, kv)]
     if not found:
         return ()
     present, over = {}, set()
@@ -65,15 +68,18 @@ def uses(layout: Layout, now: Records) -> tuple[DoubleUse, ...]:
     )
 
 
-def write(holder: Holder, uses: Sequence[DoubleUse]) -> bytes:
-    """The value of a ``conflict/`` record."""
-    told = [{"resource": str(u.resource), "says": u.says[:MAX_FACT], "holders": list(u.holders)} for u in uses]
-    value = {"v": VERSION, "boot_id": holder.boot_id, "session": holder.session, "uses": told}
+def write_conflicts(holder: Holder, uses: Sequence[DoubleUse]) -> bytes:
+    """Encode the value of a ``conflict/`` record."""
+    entries = [{"resource": str(u.resource), "says": u.says[:MAX_FACT], "holders": list(u.holders)} for u in uses]
+    value = {"v": VERSION, "boot_id": holder.boot_id, "session": holder.session, "uses": entries}
     return json.dumps(value, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
-def read(layout: Layout, kv: KeyValue) -> tuple[DoubleUse, ...]:
-    """The uses in a record. Raises StoreUnavailable for one that cannot be read: it says that something is wrong."""
+def read_conflict_record(layout: KeyLayout, kv: KeyValue) -> tuple[DoubleUse, ...]:
+    """Decode the uses in a record.
+
+    Raises StoreUnavailable for an unreadable one, because its presence means that something is wrong.
+    """
     holder = read_holder(layout, layout.conflicts, kv)
     try:
         return tuple(

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells a machine that has rebooted from a restored copy of it, by the records ``count/BOOT_ID``.
+"""Distinguishes a rebooted machine from a restored copy of it, by the records ``count/BOOT_ID``.
 
 A copy of a virtual machine has its name, its hardware identity and its list of boots. So a boot that holds leases
-raises a count now and then, first on its disk and then here (``keeper/counting.py``). The real disk is never behind
-the store, whichever write has failed, and also if the store went back in time. A disk that is behind proves nothing
-about that boot.
+raises a count now and then, first on its disk and then here (``keeper/counting.py``). The real disk is never behind the
+store, whichever write has failed, and also if the store went back in time. A disk that is behind proves nothing about
+that boot.
 
 Each boot has its own record, so a copy can neither overwrite that of its original nor catch up with it. A count is
 written only under its boot's session, so it stands still while another boot has the name. The session of a boot that
@@ -20,7 +20,7 @@ from enforcer.model.lease import Holder
 from enforcer.model.request_clock import wait_s
 from enforcer.node.session import SessionFacts
 from enforcer.stores.etcd.connection.api import Etcd, KeyValue, get, if_created_at, if_modified_at, put
-from enforcer.stores.etcd.records import Layout, read_value, write_value
+from enforcer.stores.etcd.records import KeyLayout, read_value, write_value
 from enforcer.util.errors import StoreUnavailable
 from enforcer.util.replace import replace
 
@@ -28,9 +28,12 @@ CALL_S = 3.0
 
 
 class BootCounts:
-    """The records of one cluster. Every request raises StoreUnavailable, EtcdRefused."""
+    """The boot counts of one cluster.
 
-    def __init__(self, etcd: Etcd, layout: Layout) -> None:
+    Every request raises StoreUnavailable, EtcdRefused.
+    """
+
+    def __init__(self, etcd: Etcd, layout: KeyLayout) -> None:
         self._etcd, self._layout = etcd, layout
 
     async def read(self, boot_ids: Iterable[str]) -> tuple[KeyValue, ...]:
@@ -39,12 +42,12 @@ class BootCounts:
         ranges = (await self._etcd.read(ops, budget_s=wait_s(CALL_S))).ranges if ops else ()
         return tuple(pair for pairs in ranges for pair in pairs)
 
-    async def proven(self, me: Holder, holders: Iterable[tuple[str, str]]) -> Holder:
+    async def with_proof(self, me: Holder, holders: Iterable[tuple[str, str]]) -> Holder:
         """Return ``me`` with the proof that it has about these (node, boot id). Use it for no other boot."""
         earlier = {boot_id for node, boot_id in holders if node == me.node}.intersection(me.after or ())
-        return narrowed(self._layout, me, await self.read(sorted(earlier)))
+        return drop_unproven_boots(self._layout, me, await self.read(sorted(earlier)))
 
-    async def last(self, boot_id: str) -> tuple[int | None, int]:
+    async def read_count(self, boot_id: str) -> tuple[int | None, int]:
         """Read a boot's count and the revision of its record; (None, 0) if it has none."""
         return next(((_count_in(pair), pair.mod_revision) for pair in await self.read([boot_id])), (None, 0))
 
@@ -59,8 +62,8 @@ class BootCounts:
         return (await self._etcd.write(compares, [record], budget_s=CALL_S)).succeeded
 
 
-def narrowed(layout: Layout, me: Holder, records: Iterable[KeyValue]) -> Holder:
-    """Take from ``me.after`` each boot that has counted further than this disk knows, or whose record is damaged."""
+def drop_unproven_boots(layout: KeyLayout, me: Holder, records: Iterable[KeyValue]) -> Holder:
+    """Remove from ``me.after`` each boot whose stored count is ahead of this disk's, or damaged."""
     stored, on_disk = {pair.key: pair for pair in records}, dict(me.counts)
 
     def is_over(boot_id: str) -> bool:

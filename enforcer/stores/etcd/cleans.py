@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``clean/LUN/PATH`` in etcd: written with a release, and deleted with the next grant that touches it.
+"""The records of clean releases in etcd, ``clean/LUN/PATH``.
 
-An older version grants without deleting the record. Its ``turn/`` record has no ``base``, and that voids all records
-of the LUN.
+One is written with a release, and deleted with the next grant that touches it. An older version grants without deleting
+the record. Its ``turn/`` record has no ``base``, and that voids all records of the LUN.
 """
 
 from __future__ import annotations
@@ -25,75 +25,87 @@ from enforcer.stores.etcd.connection.api import (
     put,
 )
 from enforcer.stores.etcd.connection.client import Json
-from enforcer.stores.etcd.records import Layout, read_value, write_value
+from enforcer.stores.etcd.records import KeyLayout, read_value, write_value
 from enforcer.util.errors import StoreUnavailable
 
-MOST_DELETES = 8  # on one LUN, beside the claimed ones; for more, one operation deletes all of its records
+MAX_DELETES = 8  # on one LUN, beside the claimed ones; for more, one operation deletes all of its records
 
 
 @dataclass(frozen=True, slots=True)
-class OnLun:
-    """The records of one LUN. ``valid``: the last grant on it was by a version that knows them."""
+class LunCleanReleases:
+    """The clean releases of one LUN.
+
+    ``valid``: the last grant on it was by a version that knows them.
+    """
 
     lun: str
     records: tuple[CleanRelease, ...]
     valid: bool
 
 
-def reads(layout: Layout, luns: Iterable[str]) -> list[Json]:
-    """Two operations for each LUN."""
-    return [op for lun in luns for op in (get_prefix(layout.cleans_of(lun)), get(layout.turn(lun)))]
+def read_ops(layout: KeyLayout, luns: Iterable[str]) -> list[Json]:
+    """Build the two read operations for each LUN."""
+    return [op for lun in luns for op in (get_prefix(layout.clean_releases_of(lun)), get(layout.last_grant(lun)))]
 
 
-def read(lun: str, records: Iterable[KeyValue], turn: Iterable[KeyValue]) -> OnLun:
-    """Read the answers to :func:`reads`."""
+def parse_records(lun: str, records: Iterable[KeyValue], last_grant: Iterable[KeyValue]) -> LunCleanReleases:
+    """Parse the answers to :func:`read_ops`."""
     with contextlib.suppress(StoreUnavailable):
         found = tuple(filter(None, (clean_release.read(read_value(pair)) for pair in records)))
-        return OnLun(lun, found, not found or are_valid(turn))
-    return OnLun(lun, (), valid=False)
+        return LunCleanReleases(lun, found, not found or are_valid(last_grant))
+    return LunCleanReleases(lun, (), valid=False)
 
 
-def are_valid(turn: Iterable[KeyValue]) -> bool:
-    """Tell by the ``turn/`` record whether the last grant on a LUN was by a version that knows these records."""
+def are_valid(last_grant: Iterable[KeyValue]) -> bool:
+    """Return True if the LUN's ``turn/`` record is by a version that knows clean releases."""
     with contextlib.suppress(StoreUnavailable):
-        return any("base" in read_value(pair) for pair in turn)
+        return any("base" in read_value(pair) for pair in last_grant)
     return False
 
 
-def taken(layout: Layout, found: Iterable[OnLun], claims: Collection[Claim]) -> tuple[list[CleanRelease], list[Json]]:
-    """The records of the claimed resources, and the operations that delete all that the grant touches."""
+def consume_records(
+    layout: KeyLayout, found: Iterable[LunCleanReleases], claims: Collection[Claim]
+) -> tuple[list[CleanRelease], list[Json]]:
+    """Return the records of the claimed resources, and the deletions of all that the grant touches."""
     ours, ops = list[CleanRelease](), list[Json]()
     claimed = {claim.resource for claim in claims}
     for each in found:
         touched = [x for x in each.records if any(x.is_touched_by(c.resource, c.extents) for c in claims)]
         ours += [x for x in touched if each.valid and x.resource in claimed]
-        if not each.valid or sum(x.resource not in claimed for x in touched) > MOST_DELETES:
-            ops.append(delete_prefix(layout.cleans_of(each.lun)))
+        if not each.valid or sum(x.resource not in claimed for x in touched) > MAX_DELETES:
+            ops.append(delete_prefix(layout.clean_releases_of(each.lun)))
         else:
-            ops += [delete(layout.clean(x.resource)) for x in touched]
+            ops += [delete(layout.clean_release(x.resource)) for x in touched]
     return ours, ops
 
 
-def unchanged(layout: Layout, found: Collection[OnLun], revision: int, *, one_by_one: bool) -> list[Json]:
-    """Compare that a grant still knows these LUNs' records. A holder that came and went shows only in ``turn/``."""
+def unchanged_compares(
+    layout: KeyLayout, found: Collection[LunCleanReleases], revision: int, *, one_by_one: bool
+) -> list[Json]:
+    """Build the compares that these LUNs' records are unchanged.
+
+    A holder that came and went shows only in ``turn/``.
+    """
     if not one_by_one:
-        return [if_unwritten_since(kind, revision) for kind in (layout.turns, layout.cleans)]
-    turns = [if_range_unwritten_since(layout.turn(each.lun), "", revision) for each in found]
-    return [*turns, *(if_unwritten_since(layout.cleans_of(each.lun), revision) for each in found)]
+        return [if_unwritten_since(kind, revision) for kind in (layout.last_grants, layout.clean_releases)]
+    turns = [if_range_unwritten_since(layout.last_grant(each.lun), "", revision) for each in found]
+    return [*turns, *(if_unwritten_since(layout.clean_releases_of(each.lun), revision) for each in found)]
 
 
-def written(layout: Layout, record: CleanRelease) -> Json:
-    """Make the write for a record."""
-    return put(layout.clean(record.resource), write_value(record.written()))
+def put_op(layout: KeyLayout, record: CleanRelease) -> Json:
+    """Build the operation that writes a record."""
+    return put(layout.clean_release(record.resource), write_value(record.as_json()))
 
 
-def ranges_beside(layout: Layout, record: CleanRelease, node: str) -> list[tuple[str, str]]:
-    """List the keys of the leases around a record and in it. Its write must compare that none of them is new.
+def overlapping_lease_ranges(layout: KeyLayout, record: CleanRelease, node: str) -> list[tuple[str, str]]:
+    """List the key ranges of the leases that contain a record's resource or lie in it.
+
+    The record's write must compare that none of them is new.
 
     A node that keeps the whole disk mounts its partition again without a grant, so nothing would end the record.
     """
     resource = record.resource
-    ranges = [(layout.resource(whole, node), "") for whole in resource.wholes()[:-1]]
+    ranges = [(layout.resource(whole, node), "") for whole in resource.with_ancestors()[:-1]]
     place = layout.resource(resource, "").removesuffix("/")
     if resource.path:
         ranges.append((place + "%2F", place + "%2G"))  # a quoted slash begins the name of each part

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The record ``epoch``, and the rule that tells whether a store still has the past that a node knows. No I/O.
+"""The ``epoch`` record, and the rule that detects a store that lost its history. No I/O.
 
 A store that was never stopped has no such record. Whoever finds that the store went back in time writes one that says
 ``stopped``. A rebuild ends the stop and begins a new epoch. An epoch is known by its ``base``, which is added to every
@@ -19,7 +19,7 @@ from enforcer.util.replace import replace
 
 @dataclass(frozen=True, slots=True)
 class Epoch:
-    """The record; the defaults stand for none."""
+    """The ``epoch`` record. The defaults stand for a missing one."""
 
     base: int = 0
     id: str = ""  # of the last stop, which the nodes' reports name
@@ -28,11 +28,11 @@ class Epoch:
     revision: int = 0  # of the record
 
     def stop(self, node: str, why: str) -> Epoch:
-        """The record of a new stop."""
+        """Return the record of a new stop."""
         return replace(self, id=os.urandom(4).hex(), stopped=f"{node or 'a node'} found at {utc_now()} that {why}")
 
     def value(self) -> bytes:
-        """The record's value."""
+        """Encode the record's value."""
         return write_value({"base": self.base, "id": self.id, "stopped": self.stopped, "clusters": self.clusters})
 
 
@@ -50,7 +50,7 @@ def read_epoch(pairs: tuple[KeyValue, ...]) -> Epoch:
 
 @dataclass(frozen=True, slots=True)
 class KnownCluster:
-    """The past of one etcd cluster, as this node has seen it."""
+    """The history of one etcd cluster, as this node has seen it."""
 
     id: str = ""
     revision: int = 0
@@ -62,8 +62,11 @@ class KnownCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
-    """One answer of a store. ``grant_revision``: that of the record ``KnownCluster.grant_key`` in it."""
+class ObservedState:
+    """The state of the store that one answer shows.
+
+    ``grant_revision``: that of the record ``KnownCluster.grant_key`` in it.
+    """
 
     id: str
     revision: int
@@ -71,31 +74,34 @@ class Sighting:
     grant_revision: int
 
 
-class Past(Enum):
-    """How a store's past relates to the one that a node knows."""
+class HistoryMatch(Enum):
+    """The relation of a store's history to the one that a node knows."""
 
     SAME = "it has all that the node has seen"
     NEWER = "it was rebuilt since, or the node knows nothing"
-    SET_BACK = "it has lost something"
+    ROLLED_BACK = "it has lost something"
     FOREIGN = "it is another cluster"
 
 
-def compare(known: KnownCluster, seen: Sighting) -> Past:
+def compare_history(known: KnownCluster, seen: ObservedState) -> HistoryMatch:
     """Judge an answer by what was known before the request was sent."""
     same_cluster = seen.id == known.id
     if not known.id or (seen.epoch.base > known.epoch and (same_cluster or known.id in seen.epoch.clusters)):
-        return Past.NEWER
+        return HistoryMatch.NEWER
     if not same_cluster:
-        return Past.FOREIGN
+        return HistoryMatch.FOREIGN
     lost = seen.epoch.base < known.epoch or seen.revision < known.revision or seen.grant_revision < known.grant_revision
-    return Past.SET_BACK if lost or known.set_back else Past.SAME
+    return HistoryMatch.ROLLED_BACK if lost or known.set_back else HistoryMatch.SAME
 
 
-def learnt(known: KnownCluster, seen: Sighting, past: Past) -> KnownCluster:
-    """The node's knowledge after that answer. Another cluster changes nothing: the endpoints may be wrong."""
-    if past is Past.SET_BACK:
+def updated_knowledge(known: KnownCluster, seen: ObservedState, match: HistoryMatch) -> KnownCluster:
+    """Return the node's knowledge after that answer.
+
+    An answer of another cluster changes nothing: the endpoints may be wrong.
+    """
+    if match is HistoryMatch.ROLLED_BACK:
         return replace(known, set_back=known.set_back or max(1, seen.revision))
-    if past is Past.FOREIGN:
+    if match is HistoryMatch.FOREIGN:
         return known
     if (known.id, known.epoch) != (seen.id, seen.epoch.base):
         return KnownCluster(seen.id, seen.revision, epoch=seen.epoch.base)

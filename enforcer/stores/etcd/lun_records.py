@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the leases and clean releases of a LUN. Of a LUN with many, it fetches only what was written since last time.
+"""Reads the leases and clean releases of a LUN, incrementally if it has many.
+
+It then fetches only what was written since the last time.
 
 That is still one linearizable read, and it tells exactly what a read of all would tell.
 
@@ -31,58 +33,70 @@ from enforcer.model.lease import Claim
 from enforcer.stores.etcd import cleans
 from enforcer.stores.etcd.connection.api import KeyValue, Page, get, get_as_of, get_prefix, get_written
 from enforcer.stores.etcd.connection.client import Json
-from enforcer.stores.etcd.records import Layout, StoredLease, read_lease, read_value
+from enforcer.stores.etcd.records import KeyLayout, StoredLease, read_lease, read_value
 from enforcer.util.errors import Hint, StoreUnavailable
 
 T = TypeVar("T")
-_FEW = 8  # records of a LUN; no more than these are read as a whole
-_MOST_COPIES = 64
+_MAX_UNCACHED = 8  # records of a LUN; no more than these are read as a whole
+_MAX_COPIES = 64
 # With these two, all that names an earlier revision fits into the first request of ``Etcd.read``.
-_MOST_AT_ONCE = 8  # LUNs of one read
-_MOST_DELETED = 8  # keys of one copy
+_MAX_LUNS_PER_READ = 8  # LUNs of one read
+_MAX_DELETED = 8  # keys of one copy
 
 
-class _Place(NamedTuple):
-    """Roughly where something lies on its LUN. Two that do not touch have nothing to do with each other."""
+class _LunRegion(NamedTuple):
+    """The rough position of a resource on its LUN.
+
+    Two that do not touch are unrelated.
+    """
 
     path: str = ""  # each part ends with a slash
     first: float = 0  # sector
     end: float = 0
 
 
-def _place(resource: ResourceId, extents: Extents) -> _Place:
-    """A volume whose sectors are unknown may lie anywhere (``claims.excludes``)."""
+def _region_of(resource: ResourceId, extents: Extents) -> _LunRegion:
+    """Return the region of a resource.
+
+    A volume whose sectors are unknown may lie anywhere (``claims.excludes``).
+    """
     path = "/".join((*resource.path, ""))
     if extents:
-        return _Place(path, min(extents)[0], max(map(sum, extents)))
-    return _Place(path, 0, math.inf if is_volume(resource) else 0)
+        return _LunRegion(path, min(extents)[0], max(map(sum, extents)))
+    return _LunRegion(path, 0, math.inf if is_volume(resource) else 0)
 
 
 @dataclass(frozen=True, slots=True)
-class _Records(Generic[T]):
+class _PrefixRecords(Generic[T]):
     """The records below one prefix, by key."""
 
-    found: Mapping[str, tuple[_Place, T]] = field(default_factory=dict)
+    found: Mapping[str, tuple[_LunRegion, T]] = field(default_factory=dict)
 
-    def after(
-        self, page: Page, gone: Iterable[str], read: Callable[[KeyValue], tuple[_Place, T]]
-    ) -> _Records[T] | None:
-        """Add what was written. None if some more are gone than these."""
+    def updated(
+        self, page: Page, gone: Iterable[str], read: Callable[[KeyValue], tuple[_LunRegion, T]]
+    ) -> _PrefixRecords[T] | None:
+        """Return the records with the page's writes applied.
+
+        None if more records were deleted than those in ``gone``.
+        """
         found = dict(self.found)
         for key in gone:
             found.pop(key, None)
         for pair in page.pairs:
             found[pair.key] = read(pair)
-        return _Records(found) if len(found) == page.count and not page.more else None
+        return _PrefixRecords(found) if len(found) == page.count and not page.more else None
 
     def all(self) -> list[T]:
         return [record for _, record in self.found.values()]
 
-    def near(self, places: Iterable[_Place]) -> list[T]:
-        """The records that touch one of the places. This looks at each, but calls no function for it."""
+    def near(self, regions: Iterable[_LunRegion]) -> list[T]:
+        """Return the records that touch one of the regions.
+
+        For speed, the loop calls no function of ours for each record.
+        """
         near = {
             key: record
-            for path, first, end in places
+            for path, first, end in regions
             for key, ((its_path, its_first, its_end), record) in self.found.items()
             if (its_first < end and first < its_end)
             or (its_path in path and path.startswith(its_path))  # ``in`` is the cheaper test
@@ -98,36 +112,39 @@ class LunRecords:
     lun: str
     base: int
     revision: int
-    _leases: _Records[StoredLease]
-    _cleans: _Records[KeyValue]
-    _turn: tuple[KeyValue, ...]
+    _leases: _PrefixRecords[StoredLease]
+    _cleans: _PrefixRecords[KeyValue]
+    _last_grant: tuple[KeyValue, ...]
 
     def leases(self, claims: Collection[Claim] | None = None) -> list[StoredLease]:
-        """All leases, or at least those that one of the claims may replace or find in its way."""
-        return self._leases.all() if claims is None else self._leases.near(self._places(claims))
+        """Return all leases, or at least those that may block one of the claims or be replaced by it."""
+        return self._leases.all() if claims is None else self._leases.near(self._regions(claims))
 
-    def released(self, claims: Collection[Claim] | None = None) -> cleans.OnLun:
-        """The same for clean releases. If an older version has voided them, all count: the grant must delete them."""
-        some = claims is not None and cleans.are_valid(self._turn)
-        pairs = self._cleans.near(self._places(claims or ())) if some else self._cleans.all()
-        return cleans.read(self.lun, pairs, self._turn)
+    def clean_releases(self, claims: Collection[Claim] | None = None) -> cleans.LunCleanReleases:
+        """Return all clean releases, or at least those near the claims.
 
-    def _places(self, claims: Collection[Claim]) -> list[_Place]:
-        return [_place(claim.resource, claim.extents) for claim in claims if claim.resource.lun == self.lun]
+        If an older version has voided them, all count: the grant must delete them.
+        """
+        some = claims is not None and cleans.are_valid(self._last_grant)
+        pairs = self._cleans.near(self._regions(claims or ())) if some else self._cleans.all()
+        return cleans.parse_records(self.lun, pairs, self._last_grant)
+
+    def _regions(self, claims: Collection[Claim]) -> list[_LunRegion]:
+        return [_region_of(claim.resource, claim.extents) for claim in claims if claim.resource.lun == self.lun]
 
 
 @dataclass(frozen=True, slots=True)
-class _Copy:
+class _LunCopy:
     records: LunRecords
     grant_key: str
     grant_revision: int
     deleted: set[str] = field(default_factory=set)  # perhaps
 
 
-class Reading:
-    """One read of one LUN: its operations, and what their answers tell."""
+class LunRead:
+    """One read of one LUN: its operations, and the parser of their answers."""
 
-    def __init__(self, layout: Layout, lun: str, copy: _Copy | None, *, with_cleans: bool) -> None:
+    def __init__(self, layout: KeyLayout, lun: str, copy: _LunCopy | None, *, with_cleans: bool) -> None:
         self.by_copy = copy is not None
         self._layout = layout
         self._lun = lun
@@ -137,15 +154,18 @@ class Reading:
         below = partial(get_written, since=copy.records.revision, limit=0) if copy else get_prefix
         self.ops: list[Json] = [below(layout.subtree(lun))]
         if with_cleans:
-            self.ops += [below(layout.cleans_of(lun)), get(layout.turn(lun))]
+            self.ops += [below(layout.clean_releases_of(lun)), get(layout.last_grant(lun))]
         if copy is not None:
             self.ops += [get_as_of(copy.grant_key, copy.grant_revision), *map(get, self._deleted)]
 
-    def records(self, pages: Iterator[Page], base: int, revision: int) -> LunRecords | None:
-        """Take the answers to ``ops`` from ``pages``. None if the copy does not help. Raises StoreUnavailable."""
+    def parse_answers(self, pages: Iterator[Page], base: int, revision: int) -> LunRecords | None:
+        """Take the answers to ``ops`` from ``pages``, and return the LUN's records.
+
+        None if the copy does not help. Raises StoreUnavailable.
+        """
         of_leases = next(pages)
-        of_cleans, turn = (next(pages), next(pages).pairs) if self._with_cleans else (None, ())
-        before = LunRecords(self._lun, base, 0, _Records(), _Records(), ())
+        of_cleans, last_grant = (next(pages), next(pages).pairs) if self._with_cleans else (None, ())
+        before = LunRecords(self._lun, base, 0, _PrefixRecords(), _PrefixRecords(), ())
         gone = list[str]()
         if self._copy is not None:
             granted = [pair.mod_revision for pair in next(pages).pairs]
@@ -153,53 +173,59 @@ class Reading:
             before = self._copy.records
             if granted != [self._copy.grant_revision] or before.base != base:
                 return None
-        leases = before._leases.after(of_leases, gone, self._lease)
-        released = before._cleans.after(of_cleans, gone, _clean) if of_cleans else _Records()
+        leases = before._leases.updated(of_leases, gone, self._parse_lease)
+        released = before._cleans.updated(of_cleans, gone, _locate_clean_release) if of_cleans else _PrefixRecords()
         if leases is None or released is None:
             if self._copy is None:
                 raise StoreUnavailable("the lease store did not answer: malformed range", hint=Hint.DOCTOR)
             return None
-        return LunRecords(self._lun, base, revision, leases, released, turn)
+        return LunRecords(self._lun, base, revision, leases, released, last_grant)
 
-    def _lease(self, pair: KeyValue) -> tuple[_Place, StoredLease]:
+    def _parse_lease(self, pair: KeyValue) -> tuple[_LunRegion, StoredLease]:
         stored = read_lease(self._layout, pair)
-        return _place(stored.lease.resource, stored.lease.extents), stored
+        return _region_of(stored.lease.resource, stored.lease.extents), stored
 
 
-def _clean(pair: KeyValue) -> tuple[_Place, KeyValue]:
-    """A record that cannot be read touches everything."""
+def _locate_clean_release(pair: KeyValue) -> tuple[_LunRegion, KeyValue]:
+    """Return a clean release's region and its pair.
+
+    A record that cannot be read touches everything.
+    """
     with contextlib.suppress(StoreUnavailable):
         if record := clean_release.read(read_value(pair)):
-            return _place(record.resource, record.extents), pair
-    return _Place(), pair
+            return _region_of(record.resource, record.extents), pair
+    return _LunRegion(), pair
 
 
 class LunCopies:
-    """The copies of the LUNs with many records. Several may read at once: each goes by the copy that it began with."""
+    """Cached copies of the LUNs that have many records.
 
-    def __init__(self, layout: Layout) -> None:
+    Several callers may read at once: each uses the copy that it began with.
+    """
+
+    def __init__(self, layout: KeyLayout) -> None:
         self._layout = layout
-        self._copies: dict[str, _Copy] = {}
+        self._copies: dict[str, _LunCopy] = {}
 
-    def readings(self, luns: Sequence[str], with_cleans: Collection[str]) -> list[Reading]:
+    def plan_reads(self, luns: Sequence[str], with_cleans: Collection[str]) -> list[LunRead]:
         """Plan a read of these LUNs. Its operations must come first in the request."""
-        if len(luns) > _MOST_AT_ONCE:
+        if len(luns) > _MAX_LUNS_PER_READ:
             self.forget(luns)
-        return [Reading(self._layout, lun, self._copies.get(lun), with_cleans=lun in with_cleans) for lun in luns]
+        return [LunRead(self._layout, lun, self._copies.get(lun), with_cleans=lun in with_cleans) for lun in luns]
 
-    def granted(self, read: Iterable[LunRecords], key: str, revision: int) -> None:
+    def record_grant(self, read: Iterable[LunRecords], key: str, revision: int) -> None:
         """Keep what was read for a grant, which has written this node's lease ``key`` at ``revision``."""
         for records in read:
             self._copies.pop(records.lun, None)
-            if len(records._leases.found) + len(records._cleans.found) > _FEW and revision > records.revision:
-                self._copies[records.lun] = _Copy(records, key, revision)
-        self.forget(list(self._copies)[:-_MOST_COPIES])
+            if len(records._leases.found) + len(records._cleans.found) > _MAX_UNCACHED and revision > records.revision:
+                self._copies[records.lun] = _LunCopy(records, key, revision)
+        self.forget(list(self._copies)[:-_MAX_COPIES])
 
-    def deleted(self, keys: Collection[str]) -> None:
+    def record_deletions(self, keys: Collection[str]) -> None:
         """Note that this node may have deleted these keys. That only saves the next read a second request."""
         for lun, copy in list(self._copies.items()) if keys else ():
             copy.deleted.update(copy.records._leases.found.keys() & keys, copy.records._cleans.found.keys() & keys)
-            if len(copy.deleted) > _MOST_DELETED:
+            if len(copy.deleted) > _MAX_DELETED:
                 del self._copies[lun]
 
     def forget(self, luns: Iterable[str]) -> None:

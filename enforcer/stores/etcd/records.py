@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where each record lies in etcd and what is written in it: the format that all nodes of a cluster share.
+"""The keys and values in etcd: the format that all nodes of a cluster share.
 
 ========================================  =======  ==========================================================
 key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
@@ -21,15 +21,15 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``report/NODE``                           none     stop, boot_id, cluster, highest: it has reported (etcd/rebuild.py)
 ========================================  =======  ==========================================================
 
-Names are percent-quoted, so a slash in a key is always a separator; PATH is one quoted component, empty for
-the whole LUN, and ``res/LUN/`` is the subtree that a claim is held against. Every value bears ``v``; a record
-of another version, or one that cannot be read, is StoreUnavailable for a grant that meets it. To skip it would be
-to take a resource from a holder that we do not understand.
+Names are percent-quoted, so a slash in a key is always a separator; PATH is one quoted component, empty for the whole
+LUN, and ``res/LUN/`` is the subtree that a claim is held against. Every value bears ``v``; a record of another version,
+or one that cannot be read, is StoreUnavailable for a grant that meets it. To skip it would be to take a resource from a
+holder that we do not understand.
 
-**The token is the revision that wrote the record**, so the key's ``mod_revision`` tells it and no value has
-to. Only a record that was taken over from an earlier session of the same boot was rewritten without a new
-grant: it names in ``token`` the lower revision whose grant it carries on. After a rebuild, a record names the
-``base`` that is added to its revision, or in ``carried`` its whole token. Older versions take the plain revision.
+**The token is the revision that wrote the record**, so the key's ``mod_revision`` tells it and no value has to. Only a
+record that was taken over from an earlier session of the same boot was rewritten without a new grant: it names in
+``token`` the lower revision whose grant it carries on. After a rebuild, a record names the ``base`` that is added to
+its revision, or in ``carried`` its whole token. Older versions take the plain revision.
 """
 
 from __future__ import annotations
@@ -52,35 +52,35 @@ from enforcer.util.errors import StoreUnavailable
 
 VERSION = 1
 BAR = "stopped-until-this-node-has-reported"
-MOST_AFTER = 8  # earlier boots in a node's record; its daemon removes the leases of all that it proves
+MAX_EARLIER_BOOTS = 8  # earlier boots in a node's record; its daemon removes the leases of all that it proves
 
 
-class Layout:
+class KeyLayout:
     """The keys of one cluster."""
 
     def __init__(self, cluster: str) -> None:
         self.cluster = cluster
         self.root = f"/enforcer/{_quote(cluster)}/"
         self.nodes = self.root + "node/"
-        self.seens = self.root + "seen/"
+        self.seen_records = self.root + "seen/"
         self.fences = self.root + "fenced/"
         self.resources = self.root + "res/"
-        self.turns = self.root + "turn/"
+        self.last_grants = self.root + "turn/"
         self.conflicts = self.root + "conflict/"
         self.mounts = self.root + "mount/"
-        self.cleans = self.root + "clean/"
+        self.clean_releases = self.root + "clean/"
         self.rosters = self.root + "roster/"
         self.joins = self.root + "join/"
         self.reports = self.root + "report/"
         self.counts = self.root + "count/"
-        self.names_turn = self.root + "turn-of-names"
+        self.last_name_grant = self.root + "turn-of-names"
         self.epoch = self.root + "epoch"
 
     def node(self, name: str) -> str:
         return self.nodes + _quote(name)
 
     def seen(self, name: str) -> str:
-        return self.seens + _quote(name)
+        return self.seen_records + _quote(name)
 
     def fence(self, name: str, boot_id: str) -> str:
         return f"{self.fences_of(name)}{_quote(boot_id)}"
@@ -89,23 +89,24 @@ class Layout:
         return f"{self.fences}{_quote(name)}/"
 
     def bar(self, name: str) -> str:
-        """A fencing fact that nobody can read, which stands while the node is unheard after a restore.
+        """Return the key of an unreadable fencing fact, which exists until the node has reported.
 
-        Older versions know neither the stop nor the leases of unheard nodes. But they do nothing while it stands.
+        It is written after a restore. Older versions know neither the stop nor the leases of nodes that have not
+        reported. But they do nothing while this record exists.
         """
         return self.fence(name, BAR)
 
-    def turn(self, lun: str) -> str:
-        return self.turns + _quote(lun)
+    def last_grant(self, lun: str) -> str:
+        return self.last_grants + _quote(lun)
 
     def conflict(self, name: str) -> str:
         return self.conflicts + _quote(name)
 
-    def cleans_of(self, lun: str) -> str:
-        return f"{self.cleans}{_quote(lun)}/"
+    def clean_releases_of(self, lun: str) -> str:
+        return f"{self.clean_releases}{_quote(lun)}/"
 
-    def clean(self, resource: ResourceId) -> str:
-        return self.cleans_of(resource.lun) + _quote("/".join(resource.path))
+    def clean_release(self, resource: ResourceId) -> str:
+        return self.clean_releases_of(resource.lun) + _quote("/".join(resource.path))
 
     def roster(self, lun: str) -> str:
         return self.rosters + _quote(lun)
@@ -119,8 +120,8 @@ class Layout:
     def count(self, boot_id: str) -> str:
         return self.counts + _quote(boot_id)
 
-    def about(self, name: str) -> list[str]:
-        """The keys that go when a node is retired, beside those of its leases and mounts."""
+    def keys_of_node(self, name: str) -> list[str]:
+        """List the keys to delete when a node is retired, beside those of its leases and mounts."""
         return [self.seen(name), self.conflict(name), self.join(name), self.report(name), self.bar(name)]
 
     def mounts_of(self, name: str) -> str:
@@ -135,14 +136,17 @@ class Layout:
     def resource(self, resource: ResourceId, node: str) -> str:
         return f"{self.subtree(resource.lun)}{_quote('/'.join(resource.path))}/{_quote(node)}"
 
-    def of_nodes(self, below: str, pairs: tuple[KeyValue, ...]) -> tuple[KeyValue, ...]:
+    def node_records(self, below: str, pairs: tuple[KeyValue, ...]) -> tuple[KeyValue, ...]:
         """Leave out the keys that no node can have written. Without any, return the same object."""
         at = len(below)
         found = [pair for pair in pairs if pair.key[at:] and "/" not in pair.key[at:]]
         return pairs if len(found) == len(pairs) else tuple(found)
 
-    def parts(self, key: str, below: str, count: int) -> list[str]:
-        """The ``count`` unquoted components of ``key`` below a prefix. Raises StoreUnavailable."""
+    def split_key(self, key: str, below: str, count: int) -> list[str]:
+        """Return the ``count`` unquoted components of ``key`` below a prefix.
+
+        Raises StoreUnavailable.
+        """
         parts = key.removeprefix(below).split("/")
         if not key.startswith(below) or len(parts) != count:
             raise unreadable(key)
@@ -159,7 +163,9 @@ class StoredLease:
 
 
 def write_lease(lease: Lease, base: int = 0, *, carried: bool = False) -> bytes:
-    """The value of a ``res/`` record. The lease has a token only if it carries on an earlier grant, else 0.
+    """Encode the value of a ``res/`` record.
+
+    The lease has a token only if it carries on an earlier grant, else 0.
 
     ``base``: of the epoch. ``carried``: the token may be higher than the store's revision.
     """
@@ -170,21 +176,21 @@ def write_lease(lease: Lease, base: int = 0, *, carried: bool = False) -> bytes:
         "since": lease.since,
         "guarantee": lease.guarantee.value,
         "facts": trim_facts(lease.facts),
-        **terms.written(lease),
+        **terms.encode_terms(lease),
     }
     if lease.token:
         return write_value({**value, "carried" if base or carried else "token": lease.token})
     return write_value({**value, "base": base} if base else value)
 
 
-def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
-    """Raises StoreUnavailable for a record that cannot be read."""
+def read_lease(layout: KeyLayout, kv: KeyValue) -> StoredLease:
+    """Decode a ``res/`` record. Raises StoreUnavailable if it cannot be read."""
     return _read_lease(layout, kv)
 
 
 @lru_cache(maxsize=128)  # the next grant on its LUN reads a new lease, and the next round reads it again
-def _read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
-    lun, path, node = layout.parts(kv.key, layout.resources, 3)
+def _read_lease(layout: KeyLayout, kv: KeyValue) -> StoredLease:
+    lun, path, node = layout.split_key(kv.key, layout.resources, 3)
     value = read_value(kv)
     token = value.get("token", kv.mod_revision)
     facts = value.get("facts", {})
@@ -207,21 +213,24 @@ def _read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
         facts={str(name): str(fact) for name, fact in facts.items()},
     )
     try:
-        return StoredLease(terms.read(lease, value), kv.key, kv.mod_revision)
+        return StoredLease(terms.decode_terms(lease, value), kv.key, kv.mod_revision)
     except ValueError:
         raise unreadable(kv.key) from None
 
 
 def write_node(holder: Holder) -> bytes:
-    """The value of a ``node/`` record."""
-    after = "*" if holder.after is None else holder.after[:MOST_AFTER]
+    """Encode the value of a ``node/`` record."""
+    after = "*" if holder.after is None else holder.after[:MAX_EARLIER_BOOTS]
     return write_value({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now(), "after": after})
 
 
 @lru_cache(maxsize=16)  # each grant reads this node's own record
-def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
-    """Whose ``node/``, ``seen/`` or ``conflict/`` record it is. Raises StoreUnavailable."""
-    (node,) = layout.parts(kv.key, below, 1)
+def read_holder(layout: KeyLayout, below: str, kv: KeyValue) -> Holder:
+    """Return the holder of a ``node/``, ``seen/`` or ``conflict/`` record.
+
+    Raises StoreUnavailable.
+    """
+    (node,) = layout.split_key(kv.key, below, 1)
     value = read_value(kv)
     after = value.get("after")  # an older version proves nothing
     proven = None if after == "*" else tuple(map(str, after)) if isinstance(after, list) else ()
@@ -229,12 +238,12 @@ def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
 
 
 def write_seen(holder: Holder, luns: frozenset[str], policy: str) -> bytes:
-    """The value of a ``seen/`` record."""
+    """Encode the value of a ``seen/`` record."""
     return write_value({"boot_id": holder.boot_id, "session": holder.session, "luns": sorted(luns), "policy": policy})
 
 
 def read_seen(kv: KeyValue) -> tuple[tuple[str, ...], str]:
-    """LUNs and policy digest of a ``seen/`` record. Raises StoreUnavailable."""
+    """Return the LUNs and the policy digest of a ``seen/`` record. Raises StoreUnavailable."""
     value = read_value(kv)
     luns = value.get("luns")
     if not isinstance(luns, list) or not all(isinstance(lun, str) for lun in luns):
@@ -242,21 +251,27 @@ def read_seen(kv: KeyValue) -> tuple[tuple[str, ...], str]:
     return tuple(map(intern, luns)), _text(kv, value, "policy")  # a thousand nodes may see the same LUNs
 
 
-def write_turn(node: str, base: int = 0) -> bytes:
-    """The value of a ``turn/`` record; its revision above ``base`` is the token of the grant."""
+def write_last_grant(node: str, base: int = 0) -> bytes:
+    """Encode the value of a ``turn/`` record.
+
+    Its revision plus ``base`` is the token of the grant.
+    """
     return write_value({"node": node, "base": base})
 
 
-def read_turn(layout: Layout, kv: KeyValue) -> tuple[str, str, int]:
-    """(LUN, node, token) of a ``turn/`` record. Raises StoreUnavailable."""
-    (lun,) = layout.parts(kv.key, layout.turns, 1)
+def read_last_grant(layout: KeyLayout, kv: KeyValue) -> tuple[str, str, int]:
+    """Return (LUN, node, token) of a ``turn/`` record. Raises StoreUnavailable."""
+    (lun,) = layout.split_key(kv.key, layout.last_grants, 1)
     value = read_value(kv)
     base = value.get("base")
     return lun, intern(_text(kv, value, "node")), kv.mod_revision + (base if isinstance(base, int) else 0)
 
 
-class Fence(NamedTuple):
-    """A fencing fact. ``promised``: of what that boot promised to silence by itself, and nothing else."""
+class FenceRecord(NamedTuple):
+    """A fencing fact.
+
+    ``promised``: it covers only what that boot promised to silence by itself.
+    """
 
     boot: tuple[str, str]  # node name, boot id
     at: str
@@ -264,21 +279,21 @@ class Fence(NamedTuple):
 
 
 def write_fence(by: str, *, promised: bool = False) -> bytes:
-    """The value of a fencing fact: who vouches, and since when."""
+    """Encode the value of a fencing fact, with its author and time."""
     return write_value({"by": by[:MAX_FACT], "at": utc_now(), "promised": promised})
 
 
-def read_fence(layout: Layout, kv: KeyValue) -> Fence:
-    """A ``fenced/`` record. Raises StoreUnavailable."""
-    node, boot_id = layout.parts(kv.key, layout.fences, 2)
+def read_fence(layout: KeyLayout, kv: KeyValue) -> FenceRecord:
+    """Decode a ``fenced/`` record. Raises StoreUnavailable."""
+    node, boot_id = layout.split_key(kv.key, layout.fences, 2)
     if boot_id == BAR:
-        return Fence(("", BAR), "", promised=True)  # about nobody
+        return FenceRecord(("", BAR), "", promised=True)  # about nobody
     value = read_value(kv)
-    return Fence((node, boot_id), _text(kv, value, "at"), value.get("promised") is True)
+    return FenceRecord((node, boot_id), _text(kv, value, "at"), value.get("promised") is True)
 
 
 def utc_now() -> str:
-    """RFC 3339 in UTC, to the second; for people only, never compared."""
+    """Return the time in RFC 3339 and UTC, to the second. It is for people, and never compared."""
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
@@ -288,7 +303,7 @@ def _quote(text: str) -> str:
 
 
 def write_value(value: Mapping[str, object]) -> bytes:
-    """The value of any record."""
+    """Encode the value of any record."""
     return json.dumps({"v": VERSION, **value}, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
@@ -311,7 +326,7 @@ def _text(kv: KeyValue, value: Mapping[str, object], name: str) -> str:
 
 
 def unreadable(key: str) -> StoreUnavailable:
-    """The error for a record that is not understood."""
+    """Build the error for a record that is not understood."""
     return StoreUnavailable(
         f"the record {key} in the lease store cannot be read",
         hint=f"written by another version? etcdctl get {key}",

@@ -10,39 +10,43 @@ from __future__ import annotations
 
 from enforcer.stores.etcd.connection.api import Etcd, if_created_at, put
 from enforcer.stores.etcd.connection.client import EtcdCaller
-from enforcer.stores.etcd.connection.members import make_room
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.connection.members import free_space_commands
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import EnforcerError, StoreFull
 
-_ANSWER_S = 5.0
+_TIMEOUT_S = 5.0
 
 
-class EtcdRoom:
-    """``client`` must also answer while the store is stopped, because a rebuild needs room too."""
+class EtcdSpaceCheck:
+    """The check that etcd's database is not full.
 
-    def __init__(self, client: EtcdCaller, layout: Layout) -> None:
+    ``client`` must also answer while the store is stopped, because a rebuild needs space too.
+    """
+
+    def __init__(self, client: EtcdCaller, layout: KeyLayout) -> None:
         self._client, self._layout = client, layout
         self._was_full = False
 
     async def check(self) -> None:
-        """Raises StoreFull, or another EnforcerError if etcd does not tell."""
+        """Raise StoreFull if the database is full, or another EnforcerError if etcd does not answer."""
         if not self._was_full and await self._has_no_alarm():
             return
         etcd, key = Etcd(self._client), self._layout.epoch
         try:
-            await etcd.write([if_created_at(key, -1)], [put(self._layout.seens, b"")], budget_s=_ANSWER_S)
+            await etcd.write([if_created_at(key, -1)], [put(self._layout.seen_records, b"")], budget_s=_TIMEOUT_S)
         except StoreFull:
             self._was_full = True
-            revision = await etcd.revision(key, budget_s=_ANSWER_S)
+            revision = await etcd.revision(key, budget_s=_TIMEOUT_S)
             remedy = (
-                f"as etcd's root user, make room or raise its quota-backend-bytes; to make room: {make_room(revision)}"
+                "as etcd's root user, make room or raise its quota-backend-bytes; "
+                f"to make room: {free_space_commands(revision)}"
             )
             raise StoreFull("etcd's database is full, so no node gets a new lease", hint=remedy) from None
         self._was_full = False
 
     async def _has_no_alarm(self) -> bool:
         try:
-            status = await self._client.call("/maintenance/status", {}, budget_s=_ANSWER_S)
+            status = await self._client.call("/maintenance/status", {}, budget_s=_TIMEOUT_S)
         except EnforcerError:
             return False
         return "NOSPACE" not in str(status.get("errors"))

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``roster/LUN`` in etcd. A change compares all that it has read: the roster, the leases, and who had no session."""
+"""The ``roster/LUN`` records in etcd.
+
+A change compares all that it has read: the roster, the leases, and which nodes had no session.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 from enforcer.model.lease import Holder
 from enforcer.model.request_clock import wait_s
-from enforcer.model.reservations.roster import Member, Roster
+from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores import rosters
-from enforcer.stores.claims import Witness
+from enforcer.stores.claims import NodeLiveness
 from enforcer.stores.etcd.boot_counts import BootCounts
 from enforcer.stores.etcd.connection.api import (
     Etcd,
@@ -23,9 +26,9 @@ from enforcer.stores.etcd.connection.api import (
     put,
 )
 from enforcer.stores.etcd.connection.client import Json
-from enforcer.stores.etcd.record_copy import RecordCopy
-from enforcer.stores.etcd.records import Layout, read_value, unreadable, write_lease, write_value
-from enforcer.stores.etcd.snapshots import Snapshot, Snapshots
+from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.records import KeyLayout, read_value, unreadable, write_lease, write_value
+from enforcer.stores.etcd.snapshots import EtcdSnapshot, SnapshotReader
 from enforcer.stores.rosters import CALL_S
 from enforcer.util.errors import StoreUnavailable
 
@@ -33,30 +36,34 @@ from enforcer.util.errors import StoreUnavailable
 class EtcdRosters:
     """The Rosters of one cluster."""
 
-    def __init__(self, etcd: Etcd, layout: Layout, snapshots: Snapshots, me: Holder) -> None:
+    def __init__(self, etcd: Etcd, layout: KeyLayout, snapshots: SnapshotReader, me: Holder) -> None:
         self._etcd, self._layout, self._snapshots, self._me = etcd, layout, snapshots, me
-        self._copy = RecordCopy(etcd, layout, (layout.rosters,))
+        self._copy = RecordCache(etcd, layout, (layout.rosters,))
         self._counts = BootCounts(etcd, layout)
 
-    async def all(self) -> Mapping[str, tuple[Member, ...]]:
+    async def read_all(self) -> Mapping[str, tuple[RosterMember, ...]]:
         layout = self._layout
         pairs = (await self._copy.read(budget_s=wait_s(CALL_S))).below[layout.rosters]
-        found = {layout.parts(pair.key, layout.rosters, 1)[0]: _members([pair]) for pair in pairs}
-        witness = (await self._snapshots.overview(budget_s=wait_s(CALL_S))).now.witness if found else Witness()
-        me = await self._counts.proven(self._me, (each.boot for members in found.values() for each in members))
-        return {lun: rosters.not_over(members, witness, me) for lun, members in found.items()}
+        found = {layout.split_key(pair.key, layout.rosters, 1)[0]: _parse_members([pair]) for pair in pairs}
+        liveness = (
+            (await self._snapshots.read_overview(budget_s=wait_s(CALL_S))).snapshot.liveness
+            if found
+            else NodeLiveness()
+        )
+        me = await self._counts.with_proof(self._me, (each.boot for members in found.values() for each in members))
+        return {lun: rosters.without_ended_boots(members, liveness, me) for lun, members in found.items()}
 
     async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
         key, clock = self._layout.roster(lun), asyncio.get_running_loop().time
         end, named = clock() + wait_s(CALL_S), set[str]()
         while clock() < end:
-            now = await self._snapshots.around([lun], self._me.node, budget_s=end - clock(), nodes=named, keys=[key])
-            stored = _members(now.more)
+            now = await self._snapshots.read_luns([lun], self._me.node, budget_s=end - clock(), nodes=named, keys=[key])
+            stored = _parse_members(now.extra_records)
             if not now.nodes.issuperset(member.node for member in stored):
                 named.update(member.node for member in stored)
                 continue
-            me = await self._counts.proven(self._me, (member.boot for member in stored))
-            before = Roster(rosters.not_over(stored, now.witness, me), now.held)
+            me = await self._counts.with_proof(self._me, (member.boot for member in stored))
+            before = Roster(rosters.without_ended_boots(stored, now.liveness, me), now.held)
             after = change(before)
             if (after.members, after.leases) == (stored, now.held):
                 return after
@@ -66,11 +73,11 @@ class EtcdRosters:
             await asyncio.sleep(random.uniform(0, 0.02))
         raise StoreUnavailable(f"the leases on {lun} change faster than its roster can be written", hint="try again")
 
-    def _compares(self, lun: str, now: Snapshot) -> list[Json]:
+    def _compares(self, lun: str, now: EtcdSnapshot) -> list[Json]:
         layout = self._layout
         absent = {stored.lease.holder.node for stored in now.stored} - now.sessions.keys() - {self._me.node}
         return [
-            if_modified_at(layout.roster(lun), now.more[0].mod_revision if now.more else 0),
+            if_modified_at(layout.roster(lun), now.extra_records[0].mod_revision if now.extra_records else 0),
             if_unwritten_since(layout.subtree(lun), now.revision),
             *(if_created_at(layout.node(node), 0) for node in sorted(absent)),
         ]
@@ -78,17 +85,20 @@ class EtcdRosters:
     def _ops(self, key: str, before: Roster, after: Roster) -> list[Json]:
         layout, (removed, rewritten) = self._layout, rosters.changed_leases(before, after)
         return [
-            put(key, write_value({"members": rosters.written(after.members)})) if after.members else delete(key),
+            put(key, write_value({"members": rosters.encode_members(after.members)})) if after.members else delete(key),
             *(delete(layout.resource(x.resource, x.holder.node)) for x in removed),
             *(put(layout.resource(x.resource, x.holder.node), write_lease(x, self._etcd.base)) for x in rewritten),
         ]
 
 
-def _members(pairs: Iterable[KeyValue]) -> tuple[Member, ...]:
-    """Raises StoreUnavailable: to skip a roster could end a reservation that holds a node back."""
+def _parse_members(pairs: Iterable[KeyValue]) -> tuple[RosterMember, ...]:
+    """Parse the members of a roster.
+
+    Raises StoreUnavailable: to skip a roster could end a reservation that holds a node back.
+    """
     for pair in pairs:
         try:
-            return rosters.read(read_value(pair).get("members"))
+            return rosters.decode_members(read_value(pair).get("members"))
         except ValueError:
             raise unreadable(pair.key) from None
     return ()

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Is this etcd still the one that holds the leases? Remembered on this node's disk, beyond every restart.
+"""Verifies that etcd is still the cluster that holds the leases, also across restarts.
+
+What is known of it is kept on this node's disk.
 
 One process notices by itself when its endpoints come to lead to another cluster. Two that are restarted do not: an
 empty etcd at a mistyped address would say of every lease that it is free, and this node would believe it. So the id
@@ -8,8 +10,8 @@ whatever comes from another one is no answer. The id is kept by the cluster's na
 keeps from changing by mistake.
 
 An etcd that was restored from a snapshot, or made anew, has the same id if its members have the same addresses and its
-token is the same (computeMemberID() and genID() hash nothing else). But it has lost something that was seen of it:
-its revision is lower, or it lacks the newest grant. The grant also shows a restore that jumps ahead (``etcdutl
+token is the same (computeMemberID() and genID() hash nothing else). But it has lost something that was seen of it: its
+revision is lower, or it lacks the newest grant. The grant also shows a restore that jumps ahead (``etcdutl
 --bump-revision``). So every read asks for that grant and for the epoch too, and ``epochs.py`` judges the answer.
 
 Whoever finds that stops the store for everybody, and believes nothing of it until it is rebuilt. The keeper of such a
@@ -32,8 +34,8 @@ from typing import Any
 from enforcer.linux.files import atomic_file, file_lock
 from enforcer.settings import membership
 from enforcer.stores.etcd.connection.api import (
+    DetectsRollback,
     Etcd,
-    KnowsThePast,
     get,
     get_written,
     if_modified_at,
@@ -42,15 +44,23 @@ from enforcer.stores.etcd.connection.api import (
     take_last_pages,
 )
 from enforcer.stores.etcd.connection.client import EtcdCaller, Json
-from enforcer.stores.etcd.epochs import Epoch, KnownCluster, Past, Sighting, compare, learnt, read_epoch
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.epochs import (
+    Epoch,
+    HistoryMatch,
+    KnownCluster,
+    ObservedState,
+    compare_history,
+    read_epoch,
+    updated_knowledge,
+)
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import REBUILD, EnforcerError, ReportDue, StoreStopped, StoreUnavailable
 from enforcer.util.replace import replace
 
 FILE = membership.ETCD_FILE  # in state_dir: name of our cluster -> its KnownCluster
 LOCK = "etcd-cluster.lock"  # beside it; held from reading the file until the new one is on disk
 LOCK_S = 3.0  # how long a thread waits for the lock
-PATIENCE_S = 0.2  # how long the keeper, or a stop of the store, waits for that thread
+SAVE_WAIT_S = 0.2  # how long the keeper, or a stop of the store, waits for that thread
 SAVE_S = 5.0
 STOP_S = 3.0  # for the write that stops the store
 LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind
@@ -61,21 +71,26 @@ _TO_MOVE = "to move to a new etcd, replace its members one by one, or drain all 
 log = logging.getLogger(__name__)
 
 
-class SameCluster(KnowsThePast):
-    """A Caller that lets no answer of another etcd cluster through. Daemon and keeper each have one, and one file."""
+class VerifyingClient(DetectsRollback):
+    """An EtcdCaller that rejects the answers of another or a restored etcd cluster.
+
+    Daemon and keeper each have one, and share one file.
+    """
 
     def __init__(
         self, inner: EtcdCaller, state_dir: Path, cluster: str, node: str = "", *, grants: bool = False
     ) -> None:
-        """``cluster``: our name for it in the settings; another name is another cluster, with an id of its own.
+        """Wrap a client.
+
+        ``cluster``: our name for it in the settings; another name is another cluster, with an id of its own.
 
         ``grants``: for a caller that takes leases. It gets nothing from a store that anybody has stopped, and nothing
         from a rebuilt one before :meth:`resume`.
         """
         self.inner, self._path, self._cluster = inner, state_dir / FILE, cluster
-        self.grants, self._node, self._layout = grants, node, Layout(cluster)
+        self.grants, self._node, self._layout = grants, node, KeyLayout(cluster)
         self._key = self._layout.epoch
-        self.seen, self.believed = Epoch(), False  # at the last read
+        self.last_epoch, self.trusted = Epoch(), False  # at the last read
         self._resumed = Epoch()
         self._known: KnownCluster | None = None
         self._saved, self._saved_s = KnownCluster(), -SAVE_S  # what stands in the file
@@ -84,18 +99,21 @@ class SameCluster(KnowsThePast):
 
     @property
     def known(self) -> KnownCluster:
-        """The store's past, as this node knows it. Raises StoreUnavailable if the file cannot be read."""
+        """The store's history, as this node knows it.
+
+        Raises StoreUnavailable if the file cannot be read.
+        """
         if self._known is None:
-            self._known = self._saved = self._read().get(self._cluster, KnownCluster())
+            self._known = self._saved = self._read_file().get(self._cluster, KnownCluster())
         return self._known
 
     @property
     def base(self) -> int:
-        """See KnowsThePast."""
+        """The base of the store's epoch."""
         return self._known.epoch if self._known is not None else 0
 
-    def saw_grant(self, key: str, revision: int) -> None:
-        """See KnowsThePast."""
+    def record_seen_grant(self, key: str, revision: int) -> None:
+        """Record a ``turn/`` record that the store must never lose."""
         if revision > self.known.grant_revision:
             self._known = replace(self.known, grant_key=key, grant_revision=revision)
 
@@ -105,10 +123,13 @@ class SameCluster(KnowsThePast):
         return not epoch.stopped
 
     async def call(self, path: str, body: Mapping[str, object], *, budget_s: float, retry: bool = True) -> Json:
-        """As EtcdClient.call. Raises StoreUnavailable too if another cluster answers, or one that was set back, or the
-        file cannot be read."""
+        """Call etcd as ``EtcdClient.call`` does, and verify the answer.
+
+        It also raises StoreUnavailable if another cluster answers, or one that was rolled back, or if the file cannot
+        be read.
+        """
         if self.known.set_back:
-            await self._look(self._doubt(Past.SET_BACK, self.known.id), budget_s)
+            await self._raise_unless_rebuilt(self._distrust_error(HistoryMatch.ROLLED_BACK, self.known.id), budget_s)
         known = self.known  # before it is sent: answers overtake each other
         ops, compares = body.get("success"), body.get("compare")
         if path == TXN and retry and isinstance(ops, list):
@@ -119,85 +140,99 @@ class SameCluster(KnowsThePast):
         answer = await self.inner.call(path, body, budget_s=budget_s, retry=retry)
         found, revision = _header(answer)
         revision = revision if path.startswith(LINEARIZABLE) else known.revision
-        past = await self._learn(known, Sighting(found or known.id, revision, Epoch(known.epoch), known.grant_revision))
-        if past in (Past.SET_BACK, Past.FOREIGN):
-            await self._look(self._doubt(past, found), budget_s)
+        match = await self._record_observation(
+            known, ObservedState(found or known.id, revision, Epoch(known.epoch), known.grant_revision)
+        )
+        if match in (HistoryMatch.ROLLED_BACK, HistoryMatch.FOREIGN):
+            await self._raise_unless_rebuilt(self._distrust_error(match, found), budget_s)
             raise StoreUnavailable("the lease store has just been rebuilt", hint="try again")
         return answer
 
-    async def _look(self, doubt: StoreStopped, budget_s: float) -> None:
-        """Read the epoch of a store that is not believed. Raises ``doubt``, or the like, unless it was rebuilt."""
+    async def _raise_unless_rebuilt(self, error: StoreStopped, budget_s: float) -> None:
+        """Read the epoch of a distrusted store. Raise ``error``, or the like, unless it was rebuilt."""
         try:
             await self._checked_read([], budget_s)
         except StoreStopped:
             raise
         except EnforcerError:
-            raise doubt from None
+            raise error from None
 
     async def check(self, budget_s: float) -> None:
-        """Raises StoreStopped if a node would get no lease from this store. It remembers nothing, and stops nothing."""
+        """Raise StoreStopped if a node would get no lease from this store.
+
+        It remembers nothing, and stops nothing.
+        """
         known = self.known
-        _, seen = await self._sight(known, [], budget_s)
-        past = compare(known, seen)
-        if past in (Past.SET_BACK, Past.FOREIGN):
-            raise self._doubt(past, seen.id, learnt(known, seen, past))
+        _, seen = await self._read_with_state(known, [], budget_s)
+        match = compare_history(known, seen)
+        if match in (HistoryMatch.ROLLED_BACK, HistoryMatch.FOREIGN):
+            raise self._distrust_error(match, seen.id, updated_knowledge(known, seen, match))
         if seen.epoch.stopped:
             raise StoreStopped(f"the lease store is stopped: {seen.epoch.stopped}", hint=REBUILD)
 
-    async def _sight(self, known: KnownCluster, ops: list[Json], budget_s: float) -> tuple[Json, Sighting]:
-        """Read ``ops``, and with them all that tells the store's past."""
+    async def _read_with_state(
+        self, known: KnownCluster, ops: list[Json], budget_s: float
+    ) -> tuple[Json, ObservedState]:
+        """Read ``ops`` together with the records that show the store's history."""
         checks = [get(self._key), *([get(known.grant_key)] if known.grant_key else [])]
         answer = await self.inner.call(TXN, {"compare": [], "success": [*ops, *checks]}, budget_s=budget_s)
         record, *grant = take_last_pages(answer, checks)
         epoch, (found, revision) = read_epoch(record.pairs), _header(answer)
         granted_at = max((pair.mod_revision for page in grant for pair in page.pairs), default=0)
-        return answer, Sighting(found or known.id, revision, epoch, granted_at)
+        return answer, ObservedState(found or known.id, revision, epoch, granted_at)
 
     async def _checked_read(self, ops: list[Json], budget_s: float) -> Json:
         known = self.known
-        answer, seen = await self._sight(known, ops, budget_s)
+        answer, seen = await self._read_with_state(known, ops, budget_s)
         epoch = seen.epoch
-        past = await self._learn(known, seen)
-        self.seen, self.believed = epoch, past in (Past.SAME, Past.NEWER)
-        if not self.believed:
-            doubt = self._doubt(past, seen.id)
-            await self._stop(epoch, str(doubt), foreign=past is Past.FOREIGN)
-            raise doubt
+        match = await self._record_observation(known, seen)
+        self.last_epoch, self.trusted = epoch, match in (HistoryMatch.SAME, HistoryMatch.NEWER)
+        if not self.trusted:
+            error = self._distrust_error(match, seen.id)
+            await self._stop(epoch, str(error), foreign=match is HistoryMatch.FOREIGN)
+            raise error
         if self.grants and epoch.stopped:
             raise StoreStopped(f"the lease store is stopped: {epoch.stopped}", hint=REBUILD)
         if self.grants and epoch != self._resumed and epoch.revision:
             raise ReportDue("the lease store was rebuilt, and this node has not reported yet", hint="try again")
         return answer
 
-    async def _learn(self, known: KnownCluster, seen: Sighting) -> Past:
+    async def _record_observation(self, known: KnownCluster, seen: ObservedState) -> HistoryMatch:
         """Judge an answer by ``known``, and remember the outcome. Raises StoreUnavailable."""
         now = self.known
         if now.epoch != known.epoch and now.epoch != seen.epoch.base:
             raise StoreUnavailable("the lease store has just been rebuilt", hint="try again")
-        past = compare(known if known.set_back == now.set_back else replace(known, set_back=now.set_back), seen)
-        await self._remember(learnt(now, seen, past), believed=past in (Past.SAME, Past.NEWER))
-        return past
+        match = compare_history(
+            known if known.set_back == now.set_back else replace(known, set_back=now.set_back), seen
+        )
+        await self._remember(
+            updated_knowledge(now, seen, match), trusted=match in (HistoryMatch.SAME, HistoryMatch.NEWER)
+        )
+        return match
 
     async def _stop(self, epoch: Epoch, why: str, *, foreign: bool) -> None:
         """Stop all grants in the store itself. If the write fails, the next call tries again."""
         with contextlib.suppress(EnforcerError):
-            if not epoch.stopped and not (foreign and await self._is_of_strangers()):
+            if not epoch.stopped and not (foreign and await self._has_only_other_nodes()):
                 stop = put(self._key, epoch.stop(self._node, why).value())
                 await Etcd(self.inner).write([if_modified_at(self._key, epoch.revision)], [stop], budget_s=STOP_S)
                 log.critical("%s: all grants are stopped until somebody runs %s", why, REBUILD)
 
-    async def _is_of_strangers(self) -> bool:
-        """True if the store knows nodes, and not this one. Wrong endpoints must not stop a cluster that is well."""
-        asked = [get(self._layout.seen(self._node)), get_written(self._layout.seens, 0, 1)]
+    async def _has_only_other_nodes(self) -> bool:
+        """Return True if the store knows nodes, but not this one.
+
+        Wrong endpoints must not stop a healthy cluster.
+        """
+        asked = [get(self._layout.seen(self._node)), get_written(self._layout.seen_records, 0, 1)]
         own, anybody = (await Etcd(self.inner).read(asked, budget_s=STOP_S)).ranges
         return bool(anybody) and not own
 
-    def _doubt(self, past: Past, found: str, known: KnownCluster | None = None) -> StoreStopped:
+    def _distrust_error(self, match: HistoryMatch, found: str, known: KnownCluster | None = None) -> StoreStopped:
         known = known or self.known
         remedy = (
             f"{REBUILD}; on nodes of an older version also rm {quote(str(self._path))} and restart keeper and daemon"
         )
-        if past is Past.FOREIGN:
+        if match is HistoryMatch.FOREIGN:
             return StoreStopped(
                 f"this is another etcd cluster ({found}) than the one that holds this node's leases ({known.id})",
                 hint=f"correct the endpoints in enforcer.toml; {_TO_MOVE}; if etcd was recreated or restored: {remedy}",
@@ -213,29 +248,30 @@ class SameCluster(KnowsThePast):
             await asyncio.wait({self._saving}, timeout=1.0)
         await self.inner.close()
 
-    def _read(self) -> dict[str, KnownCluster]:
+    def _read_file(self) -> dict[str, KnownCluster]:
         try:
             body = json.loads(self._path.read_text())
-            return {str(name): _known(each) for name, each in body.items()}
+            return {str(name): _parse_known_cluster(each) for name, each in body.items()}
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise self._unreadable(f"{type(error).__name__}: {error}") from None
 
-    async def _remember(self, now: KnownCluster, *, believed: bool) -> None:
-        """Raises StoreUnavailable if the answer is ``believed``, and it is not written down which cluster this is.
+    async def _remember(self, now: KnownCluster, *, trusted: bool) -> None:
+        """Keep the new knowledge, and save it to the file.
 
-        A revision is written down behind the answer and now and then: nobody waits for this node's own disk.
+        Raises StoreUnavailable if the answer is ``trusted``, and the cluster's identity cannot be saved. A revision is
+        saved in the background and only now and then: nobody waits for this node's own disk.
         """
         before, self._known = self._known, now
         if not now.id or (now == self._saved and self.grants):
             return
         if self._is_unsaved(now):
             try:
-                if self.grants and believed:
+                if self.grants and trusted:
                     await self._save_and_wait(now)
                 else:
-                    await self._save_without_delay(now, believed=believed)
+                    await self._save_without_delay(now, trusted=trusted)
             except OSError as error:
                 if not self.known.set_back:  # what was set back stays so, written down or not
                     self._known = before
@@ -244,29 +280,31 @@ class SameCluster(KnowsThePast):
                     raise StoreUnavailable(f"{self._path} cannot be written: {error.strerror}", hint=hint) from None
                 raise self._unreadable(error) from None
         elif self._saving is None and time.monotonic() >= self._saved_s + SAVE_S:
-            self._saving = asyncio.create_task(self._save_behind(now))
+            self._saving = asyncio.create_task(self._save_in_background(now))
 
     def _is_unsaved(self, now: KnownCluster) -> bool:
         return (now.id, now.set_back, now.epoch) != (self._saved.id, self._saved.set_back, self._saved.epoch)
 
     async def _save_and_wait(self, now: KnownCluster) -> None:
-        """Write down a new cluster or epoch. Calls at the same time share one write. Raises OSError."""
+        """Save a new cluster or epoch. Concurrent calls share one write. Raises OSError."""
         while (saving := self._saving_now) is not None and not saving.done():
             await asyncio.shield(saving)
         if self._is_unsaved(now):
             self._saving_now = asyncio.create_task(asyncio.to_thread(self._save, now))
             await asyncio.shield(self._saving_now)
 
-    async def _save_without_delay(self, now: KnownCluster, *, believed: bool) -> None:
-        """Begin the write, and wait only briefly. Raises OSError if it fails at once and the answer is ``believed``.
+    async def _save_without_delay(self, now: KnownCluster, *, trusted: bool) -> None:
+        """Start the write, and wait only briefly.
+
+        Raises OSError if it fails at once and the answer is ``trusted``.
 
         A slow disk, or a process that is stopped while it holds the lock, must neither cost the node its session nor
         delay the stop of a restored store. A later call writes again if this write fails.
         """
         if self._saving_now is None or self._saving_now.done():
             saving = self._saving_now = asyncio.create_task(asyncio.to_thread(self._save, now))
-            await asyncio.wait({saving}, timeout=PATIENCE_S)
-            if believed and saving.done() and not isinstance(saving.exception(), TimeoutError):
+            await asyncio.wait({saving}, timeout=SAVE_WAIT_S)
+            if trusted and saving.done() and not isinstance(saving.exception(), TimeoutError):
                 saving.result()
             saving.add_done_callback(self._log_failure)
 
@@ -274,15 +312,15 @@ class SameCluster(KnowsThePast):
         if not saving.cancelled() and (error := saving.exception()):
             log.error("cannot save the last seen state of etcd for a restart: %s: %s", self._path, error)
 
-    async def _save_behind(self, now: KnownCluster) -> None:
+    async def _save_in_background(self, now: KnownCluster) -> None:
         try:
             if now != self._saved:
                 await asyncio.to_thread(self._save, now)
             self._saved_s = time.monotonic()
             # The keeper reads no grants. It learns of them here, and so notices a restore without the daemon.
-            told = (await asyncio.to_thread(self._read)).get(self._cluster, now)
-            if (told.id, told.epoch) == (self.known.id, self.known.epoch):
-                self.saw_grant(told.grant_key, told.grant_revision)
+            saved = (await asyncio.to_thread(self._read_file)).get(self._cluster, now)
+            if (saved.id, saved.epoch) == (self.known.id, self.known.epoch):
+                self.record_seen_grant(saved.grant_key, saved.grant_revision)
         except (OSError, StoreUnavailable) as error:
             self._saved_s = time.monotonic()
             log.error("cannot save the last seen state of etcd for a restart: %s: %s", self._path, error)
@@ -292,8 +330,8 @@ class SameCluster(KnowsThePast):
     def _save(self, now: KnownCluster) -> None:
         """Merge ``now`` into the file, which daemon and keeper both write. Raises OSError, StoreUnavailable."""
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
-        with file_lock.held(self._path.with_name(LOCK), LOCK_S):
-            known = self._read()
+        with file_lock.locked(self._path.with_name(LOCK), LOCK_S):
+            known = self._read_file()
             before = known.get(self._cluster, KnownCluster())
             if (before.id, before.epoch) == (now.id, now.epoch):
                 newest = max(now, before, key=lambda each: each.grant_revision)
@@ -311,18 +349,21 @@ class SameCluster(KnowsThePast):
         )
 
 
-def _known(told: Mapping[str, Any]) -> KnownCluster:
-    """One entry of the file. Older versions wrote only the first three keys."""
-    later = int(told.get("epoch", 0)), str(told.get("grant_key", "")), int(told.get("grant_revision", 0))
-    return KnownCluster(str(told["id"]), int(told["revision"]), int(told["set_back"]), *later)
+def _parse_known_cluster(entry: Mapping[str, Any]) -> KnownCluster:
+    """Parse one entry of the file. Older versions wrote only the first three keys."""
+    later = int(entry.get("epoch", 0)), str(entry.get("grant_key", "")), int(entry.get("grant_revision", 0))
+    return KnownCluster(str(entry["id"]), int(entry["revision"]), int(entry["set_back"]), *later)
 
 
 def _header(answer: Json) -> tuple[str, int]:
-    """(id of the cluster, revision), "" and 0 if it tells none (a keep-alive has its header below ``result``)."""
+    """Return the cluster id and revision of an answer; "" and 0 if it has none.
+
+    A keep-alive has its header below ``result``.
+    """
     result = answer.get("result")
     header = (result if isinstance(result, dict) else answer).get("header")
     if not isinstance(header, dict):
         return "", 0
     found, revision = header.get("cluster_id"), header.get("revision", "0")
-    told = isinstance(revision, str) and revision.isascii() and revision.isdigit()
-    return found if isinstance(found, str) else "", int(revision) if told else 0
+    is_number = isinstance(revision, str) and revision.isascii() and revision.isdigit()
+    return found if isinstance(found, str) else "", int(revision) if is_number else 0

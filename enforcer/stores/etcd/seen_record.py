@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``seen/NODE`` in etcd: the record in which a node publishes its disks, and its uses without a lease."""
+"""The ``seen/NODE`` record in etcd, in which a node publishes its disks and its uses without a lease."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from enforcer.model.lease import Holder
 from enforcer.node.session import SessionFacts
 from enforcer.stores.etcd.connection.api import GRPC_NOT_FOUND, Etcd, get, if_modified_at, put
 from enforcer.stores.etcd.connection.client import EtcdRefused, Json
-from enforcer.stores.etcd.records import Layout, write_seen
+from enforcer.stores.etcd.records import KeyLayout, write_seen
 
 
 class SeenRecord:
     """This node's record. It has no TTL, because a node that fell silent may still have mounted what it saw."""
 
-    def __init__(self, etcd: Etcd, layout: Layout, holder: Holder, call_s: float) -> None:
+    def __init__(self, etcd: Etcd, layout: KeyLayout, holder: Holder, call_s: float) -> None:
         self._etcd = etcd
         self._layout = layout
         self._holder = holder

@@ -30,13 +30,13 @@ from functools import partial
 
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.side_by_side import first_answer
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.node.session import SLACK_S, SessionFacts
-from enforcer.stores.etcd.boot_counts import BootCounts, narrowed
+from enforcer.stores.etcd.boot_counts import BootCounts, drop_unproven_boots
 from enforcer.stores.etcd.connection.api import Etcd, delete, get, if_created_at, if_modified_at, put
 from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdRefused, Json
-from enforcer.stores.etcd.records import MOST_AFTER, Layout, read_holder, write_node
+from enforcer.stores.etcd.records import MAX_EARLIER_BOOTS, KeyLayout, read_holder, write_node
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import BadConfiguration, LeaseLost, StoreUnavailable
 
@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 CALL_S = 3.0  # budget of one call that no caller limits
 OPEN_S = 10.0  # of a write that opens a session: the disk of etcd may be slow
 POLL_S = 0.2  # while an old session runs out
-_COPIES, _AGAIN_S = 5, 2.0  # that write is sent so often at most, and again after so long without an answer
+_MAX_SENDS, _RESEND_S = 5, 2.0  # that write is sent so often at most, and again after so long without an answer
 
 
 class EtcdSession:
@@ -57,26 +57,30 @@ class EtcdSession:
         holder: Holder,
         *,
         ttl_s: int,
-        tiers: Tiers | None = None,
+        tiers: FencingTiers | None = None,
         former_names: tuple[str, ...] = (),
     ) -> None:
-        """``tiers``: what has to be done before the session ends. A fencing under ``former_names`` bars it too."""
+        """Prepare a session.
+
+        ``tiers``: the self-fencing that must be done before the session ends. A fencing under ``former_names`` bars it
+        too.
+        """
         self._former_names = former_names
         self.holder = holder
         self.facts: SessionFacts | None = None  # None: there is no session, or it was lost
         self.least_ttl_s = 0  # etcd's minimum, once it has granted more than was asked
         self._etcd = Etcd(client)
-        self._layout = Layout(cluster)
+        self._layout = KeyLayout(cluster)
         self.counts = BootCounts(self._etcd, self._layout)
-        self._doubted: set[str] = set()  # the earlier boots that the log has named
+        self._warned_boots: set[str] = set()  # the earlier boots that the log has named
         self._ttl_s = ttl_s
-        self._tiers = tiers or Tiers()
+        self._tiers = tiers or FencingTiers()
         self._renewed_ns = 0
-        self._unused = 0  # the id of a TTL lease with which no session has been opened yet
+        self._unused_lease = 0  # the id of a TTL lease with which no session has been opened yet
 
     @property
     def deadline_ns(self) -> int:
-        """CLOCK_BOOTTIME nanoseconds until which this node may begin to write; 0 without a session."""
+        """The time (CLOCK_BOOTTIME, ns) until which this node may begin to write; 0 without a session."""
         return self._deadlines(self.facts.ttl_s).stop_ns(self._renewed_ns) if self.facts is not None else 0
 
     @property
@@ -95,10 +99,10 @@ class EtcdSession:
         caller).
         """
         clock = asyncio.get_running_loop().time
-        waiting_for, patience_ends = 0, 0.0
+        waiting_for, wait_ends = 0, 0.0
         while True:
             asked = clock()  # the answer may be old when this process gets to it
-            found = await self._look()
+            found = await self._read_owner()
             if found is None:
                 await self._create()
                 continue
@@ -113,8 +117,8 @@ class EtcdSession:
                 granted = await self._etcd.lease_granted_ttl(lease, budget_s=CALL_S)
                 if self.holder.follows(other.boot_id):  # that boot is over, but its last renewal may arrive late
                     granted *= 2
-                waiting_for, patience_ends = created, clock() + granted + SLACK_S
-            elif asked >= patience_ends:
+                waiting_for, wait_ends = created, clock() + granted + SLACK_S
+            elif asked >= wait_ends:
                 raise BadConfiguration(
                     f"two nodes use the name {self.holder.node!r}: "
                     f"boot id {other.boot_id}, session {other.session} keeps it alive",
@@ -137,7 +141,7 @@ class EtcdSession:
         try:
             async with asyncio.timeout(budget_s):
                 ttl_s = await self._etcd.lease_keepalive(facts.lease_id, budget_s=budget_s)
-                found = await self._look(budget_s=max(0.0, end - clock()))
+                found = await self._read_owner(budget_s=max(0.0, end - clock()))
         except TimeoutError:
             raise StoreUnavailable(f"the session was not renewed within {budget_s:.1f} s") from None
         except LeaseLost:
@@ -159,8 +163,8 @@ class EtcdSession:
         if facts is not None:
             await self._etcd.lease_revoke(facts.lease_id, budget_s=budget_s)
 
-    async def _look(self, *, budget_s: float = CALL_S) -> tuple[Holder, int, int] | None:
-        """Who has our name now: holder, id of its TTL lease, create revision."""
+    async def _read_owner(self, *, budget_s: float = CALL_S) -> tuple[Holder, int, int] | None:
+        """Read the record of this node's name: its holder, the id of its TTL lease, its create revision."""
         node = self.holder.node
         facts = [get(self._layout.fence(name, self.holder.boot_id)) for name in (node, *self._former_names)]
         answer = await self._etcd.read([get(self._layout.node(node)), *facts], budget_s=budget_s)
@@ -180,10 +184,10 @@ class EtcdSession:
         )
 
     async def _create(self) -> None:
-        """Write the node's record if there is none. Only the next read tells whether that has worked."""
+        """Write the node's record if there is none. Only the next read shows whether that worked."""
         node, boot_id = self.holder.node, self.holder.boot_id
-        has_failed = bool(self._unused)
-        proven, unchanged, spent = await self._proof()
+        has_failed = bool(self._unused_lease)
+        proven, unchanged, spent = await self._prove_earlier_boots()
         lease, ttl_s = await self._ttl_lease()
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         write = partial(
@@ -199,27 +203,27 @@ class EtcdSession:
         try:
             # A lost write looks like a slow one, and a fence agent waits only seconds for the session of a new boot.
             # Only one copy can succeed, and none outlives its TTL lease.
-            await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
+            await first_answer([write] * _MAX_SENDS, _RESEND_S, lambda _: False)
         except (StoreUnavailable, EtcdRefused):  # it refuses a copy whose TTL lease has ended meanwhile
             if has_failed:
                 raise  # an etcd that is full goes on answering all else, and the caller must learn why
 
-    async def _proof(self) -> tuple[Holder, list[Json], list[Json]]:
-        """Hold the earlier boots against their counts.
+    async def _prove_earlier_boots(self) -> tuple[Holder, list[Json], list[Json]]:
+        """Check the earlier boots against their counts.
 
         Returns the holder for the record, the compares that keep that true, and the deletions of the counts that are
         needed no more.
         """
         earlier = self.holder.after or ()
         records = await self.counts.read(earlier)
-        proven = narrowed(self._layout, self.holder, records)
-        for boot_id in (x for x in earlier if not proven.follows(x) and x not in self._doubted):
-            self._doubted.add(boot_id)
+        proven = drop_unproven_boots(self._layout, self.holder, records)
+        for boot_id in (x for x in earlier if not proven.follows(x) and x not in self._warned_boots):
+            self._warned_boots.add(boot_id)
             log.warning("this machine may be a restored copy: boot %s has run for longer than its disk knows", boot_id)
         revisions = {pair.key: pair.mod_revision for pair in records}
         keys = [self._layout.count(boot_id) for boot_id in proven.after or ()]
-        unchanged = [if_modified_at(key, revisions.get(key, 0)) for key in keys[:MOST_AFTER]]
-        return proven, unchanged, [delete(key) for key in keys[:MOST_AFTER] if key in revisions]
+        unchanged = [if_modified_at(key, revisions.get(key, 0)) for key in keys[:MAX_EARLIER_BOOTS]]
+        return proven, unchanged, [delete(key) for key in keys[:MAX_EARLIER_BOOTS] if key in revisions]
 
     async def _ttl_lease(self) -> tuple[int, int]:
         """Renew the TTL lease of the last try, or get a new one. Returns its id and its seconds.
@@ -227,16 +231,16 @@ class EtcdSession:
         So a write of that try which is still on its way ends with the session. The lease is never revoked instead: that
         request could be late too, and end a session under which this node writes.
         """
-        if self._unused:
+        if self._unused_lease:
             with contextlib.suppress(LeaseLost):
-                return self._unused, await self._etcd.lease_keepalive(self._unused, budget_s=CALL_S)
-        self._unused, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
-        return self._unused, ttl_s
+                return self._unused_lease, await self._etcd.lease_keepalive(self._unused_lease, budget_s=CALL_S)
+        self._unused_lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
+        return self._unused_lease, ttl_s
 
     async def _attach(self, lease: int, created: int) -> SessionFacts:
         """Renew the session of a record that was just read. So a new session has its whole ttl, however slow it was."""
         t0 = boot_ns()
         ttl_s = await self._etcd.lease_keepalive(lease, budget_s=CALL_S)
         self._renewed_ns = t0
-        self.facts, self._unused = SessionFacts(lease, created, ttl_s), 0
+        self.facts, self._unused_lease = SessionFacts(lease, created, ttl_s), 0
         return self.facts

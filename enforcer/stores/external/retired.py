@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Retired nodes of an external store. The protocol has no call to forget a node, and existing peers must go on working.
+"""Retired nodes of an external store.
+
+The protocol has no call to forget a node, and existing peers must go on working.
 
 So the node on which the command was typed publishes that the other one is retired, and every node leaves that record
 out. The entry names one session: a node that comes back counts again.
@@ -27,7 +29,7 @@ class RetiredNodes:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.entries: frozenset[str] = frozenset()
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
 
     def load(self) -> None:
         """Read the file. If it is damaged, the nodes count again, which only guards more LUNs."""
@@ -39,18 +41,21 @@ class RetiredNodes:
             log.error("%s cannot be read (%s): retire those nodes again", self._path, error)
 
     def add(self, records: Iterable[NodeRecord]) -> None:
-        """Raises StoreUnavailable."""
-        with self._changing:
+        """Add the entries of these nodes, and save them. Raises StoreUnavailable."""
+        with self._lock:
             self._save(self.entries | {retired_entry(record.holder) for record in records})
 
-    def drop_living(self, records: Iterable[NodeRecord]) -> bool:
-        """Take back the entries of nodes that live again. True if there was one. Raises StoreUnavailable."""
-        if back := self.living(records):
-            with self._changing:
+    def drop_live(self, records: Iterable[NodeRecord]) -> bool:
+        """Remove the entries of nodes that are live again.
+
+        True if there was one. Raises StoreUnavailable.
+        """
+        if back := self.live_entries(records):
+            with self._lock:
                 self._save(self.entries - back)
         return bool(back)
 
-    def living(self, records: Iterable[NodeRecord]) -> frozenset[str]:
+    def live_entries(self, records: Iterable[NodeRecord]) -> frozenset[str]:
         """Pick the entries of nodes that live again."""
         return self.entries and self.entries & {retired_entry(record.holder) for record in records if record.live}
 

@@ -15,58 +15,69 @@ from itertools import islice
 from pathlib import Path
 
 from enforcer.model.findings import Finding, finding
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 
 Validity = tuple[datetime, datetime]
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]*)-----END CERTIFICATE-----")
 _VERSION, _UTC_TIME = 0xA0, 0x17  # tags of DER
 _COMMON_NAME, _ORGANIZATION = b"\x55\x04\x03", b"\x55\x04\x0a"  # 2.5.4.3 and 2.5.4.10
 _NOTICE = timedelta(days=30)
-_MOST_BYTES = 1 << 20
+_MAX_BYTES = 1 << 20
 # The kubelet renews this file by itself, after 70 to 90 % of its life (jitteryDuration in client-go).
 _ROTATED = "kubelet-client-current.pem"
 
 
-def of_files(store: Store) -> Iterator[Finding]:
-    """Yield a finding for each file of the store that expires soon. One that cannot be read fails the store itself."""
-    for path, read in ((store.ca, of_bundle), (store.cert, of_chain)):
+def expiry_findings(store: StoreSettings) -> Iterator[Finding]:
+    """Yield a finding for each certificate file of the store that expires soon.
+
+    A file that cannot be read makes the store itself fail.
+    """
+    for path, read in ((store.ca, bundle_validity), (store.cert, chain_validity)):
         span = None
         with contextlib.suppress(OSError), Path(path).open("rb") as file:
-            span = read(file.read(_MOST_BYTES))
+            span = read(file.read(_MAX_BYTES))
         if span is None:
             continue
-        if read is of_bundle:
-            yield from expiring(path, f"the authority in {path}", span, "add the next authority to that file")
+        if read is bundle_validity:
+            yield from warn_if_expiring(path, f"the authority in {path}", span, "add the next authority to that file")
         elif Path(path).name == _ROTATED:
-            yield from expiring(path, path, span, "see why the kubelet does not renew it: kubectl get csr", part=12)
+            yield from warn_if_expiring(
+                path, path, span, "see why the kubelet does not renew it: kubectl get csr", part=12
+            )
         else:
             remedy = "put a renewed certificate and its key in place; no restart is needed"
-            yield from expiring(path, f"the certificate {path}", span, remedy)
+            yield from warn_if_expiring(path, f"the certificate {path}", span, remedy)
 
 
-def expiring(subject: str, name: str, span: Validity, remedy: str, *, part: int = 3) -> Iterator[Finding]:
+def warn_if_expiring(subject: str, name: str, span: Validity, remedy: str, *, part: int = 3) -> Iterator[Finding]:
     """Yield a finding in the last 30 days, or in the last ``part`` of the life if that is shorter."""
     begin, end = span
     left = end - datetime.now(UTC)
     if left <= min(_NOTICE, (end - begin) / part):
-        said = f"{name} {'expires' if left > timedelta() else 'expired'} on {end:%Y-%m-%d %H:%M} UTC"
-        yield finding("certificate-expires", subject, said, remedy)
+        message = f"{name} {'expires' if left > timedelta() else 'expired'} on {end:%Y-%m-%d %H:%M} UTC"
+        yield finding("certificate-expires", subject, message, remedy)
 
 
-def of_bundle(pem: bytes) -> Validity | None:
-    """Pick the authority that lasts longest, preferably one that is valid now. One is enough."""
+def bundle_validity(pem: bytes) -> Validity | None:
+    """Return the validity of the longest-lasting authority, preferably one that is valid now.
+
+    One authority is enough.
+    """
     now = datetime.now(UTC)
-    return max(_all(pem), key=lambda span: (span[0] <= now < span[1], span[1]), default=None)
+    return max(_validities(pem), key=lambda span: (span[0] <= now < span[1], span[1]), default=None)
 
 
-def of_chain(pem: bytes) -> Validity | None:
-    """Pick the certificate that ends first. An intermediate one that has expired may be a left-over."""
-    spans = [*_all(pem)]
+def chain_validity(pem: bytes) -> Validity | None:
+    """Return the validity of the certificate that expires first.
+
+    An expired intermediate one is ignored, because it may be a left-over.
+    """
+    spans = [*_validities(pem)]
     needed = [*spans[:1], *(span for span in spans[1:] if span[1] > datetime.now(UTC))]
     return min(needed, key=lambda span: span[1], default=None)
 
 
-def _all(pem: bytes) -> Iterator[Validity]:
+def _validities(pem: bytes) -> Iterator[Validity]:
     for text in _PEM.findall(pem):
         with contextlib.suppress(ValueError):
             yield validity(binascii.a2b_base64(text))
@@ -75,7 +86,7 @@ def _all(pem: bytes) -> Iterator[Validity]:
 def validity(der: bytes) -> Validity:
     """Return notBefore and notAfter of a certificate. Raises ValueError."""
     dates, _ = _validity_and_subject(der)
-    begin, end = (_time(tag, text) for tag, text in _elements(dates))
+    begin, end = (_parse_time(tag, text) for tag, text in _elements(dates))
     return begin, end
 
 
@@ -116,7 +127,7 @@ def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
         at += length
 
 
-def _time(tag: int, text: bytes) -> datetime:
+def _parse_time(tag: int, text: bytes) -> datetime:
     if tag == _UTC_TIME:  # its years are 1950 to 2049, unlike those of strptime's %y
         text = (b"19" if text >= b"50" else b"20") + text
     return datetime.strptime(text.decode("ascii"), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""HTTP/1.1 (RFC 9112) as far as etcd and Kubernetes need it: requests on a stream, answers with a length or in chunks.
+"""A minimal HTTP/1.1 client (RFC 9112) for etcd and Kubernetes.
 
-What comes back is a stranger's text: every number is checked, every size has a limit, and whatever is not understood
-is an error. http.client would block, and whole HTTP libraries bring more than the keeper may hold in memory.
+It sends requests on a stream, and reads answers with a length or in chunks.
+
+What comes back is a stranger's text: every number is checked, every size has a limit, and whatever is not understood is
+an error. http.client would block, and whole HTTP libraries bring more than the keeper may hold in memory.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class Endpoint(NamedTuple):
         return cls(parts.hostname, port, parts.scheme == "https")
 
 
-class Connection:
+class HttpConnection:
     """One HTTP/1.1 connection that carries one request at a time."""
 
     def __init__(
@@ -66,7 +68,7 @@ class Connection:
         self._writer = writer
 
     @property
-    def dead(self) -> bool:
+    def is_closed(self) -> bool:
         return self._reader.at_eof() or self._writer.is_closing()
 
     @property
@@ -80,7 +82,7 @@ class Connection:
             self._writer.transport.abort()
 
     @classmethod
-    async def open(cls, endpoint: Endpoint, epoch: object, tls: ssl.SSLContext | None, name: str) -> Connection:
+    async def open(cls, endpoint: Endpoint, epoch: object, tls: ssl.SSLContext | None, name: str) -> HttpConnection:
         """Connect; ``name`` is what the certificate must bear. Raises OSError, which ssl.SSLError is too."""
         try:
             reader, writer = await asyncio.open_connection(
@@ -93,7 +95,7 @@ class Connection:
         return cls(endpoint, epoch, reader, writer)
 
     async def post(self, path: str, payload: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
-        """See :meth:`send`."""
+        """Send a POST request, as :meth:`send` does."""
         return await self.send("POST", path, payload, headers)
 
     async def send(self, method: str, path: str, payload: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
@@ -103,10 +105,10 @@ class Connection:
         lines += [f"{name}: {value}" for name, value in headers.items()]
         self._writer.write("\r\n".join([*lines, "", ""]).encode("latin-1") + payload)
         await self._writer.drain()
-        status = await self._status()
-        length, chunked, close = await self._headers()
+        status = await self._read_status()
+        length, chunked, close = await self._read_headers()
         if chunked:
-            body = await self._chunks()
+            body = await self._read_chunks()
         elif length is not None:
             body = await self._reader.readexactly(length)
         elif status >= 400:  # in HTTP/1.0, up to its end: what a server of https says to http
@@ -116,13 +118,13 @@ class Connection:
         self.answered, self.reusable = True, not close
         return status, body
 
-    async def _line(self) -> bytes:
+    async def _read_line(self) -> bytes:
         line = await self._reader.readline()  # ValueError beyond 64 KiB
         if not line.endswith(b"\n"):
             raise EOFError("the connection ended inside an answer")
         return line.strip()
 
-    async def _status(self) -> int:
+    async def _read_status(self) -> int:
         try:
             begin = await self._reader.readexactly(_BEGIN)
         except (EOFError, ConnectionResetError):
@@ -132,24 +134,24 @@ class Connection:
             raise EOFError(f"it hung up before any answer; {does} at this address?") from None
         if begin.endswith(_SETTINGS):
             raise SpeaksHttp2("it speaks HTTP/2 alone")
-        line = begin + await self._line()
+        line = begin + await self._read_line()
         version, _, rest = line.partition(b" ")
-        status = _digits(rest[:3], 10)
+        status = _parse_number(rest[:3], 10)
         if version not in (b"HTTP/1.1", b"HTTP/1.0") or status < 200:
             raise ValueError("not an HTTP answer")
         return status
 
-    async def _headers(self) -> tuple[int | None, bool, bool]:
+    async def _read_headers(self) -> tuple[int | None, bool, bool]:
         length: int | None = None
         chunked = close = False
         for _ in range(MAX_HEADERS):
-            line = await self._line()
+            line = await self._read_line()
             if not line:
                 return length, chunked, close
             name, _, value = line.lower().partition(b":")
             value = value.strip()
             if name == b"content-length":
-                length = _digits(value, 10)
+                length = _parse_number(value, 10)
             elif name == b"transfer-encoding":
                 if value != b"chunked":
                     raise ValueError("an unknown transfer encoding")
@@ -158,22 +160,25 @@ class Connection:
                 close = value == b"close"
         raise ValueError("too many headers")
 
-    async def _chunks(self) -> bytes:
+    async def _read_chunks(self) -> bytes:
         body = bytearray()
-        while size := _digits((await self._line()).partition(b";")[0].strip(), 16):
+        while size := _parse_number((await self._read_line()).partition(b";")[0].strip(), 16):
             if len(body) + size > MAX_ANSWER:
                 raise ValueError("an oversized answer")
             body += await self._reader.readexactly(size)
-            if await self._line():
+            if await self._read_line():
                 raise ValueError("a chunk of the wrong length")
         for _ in range(MAX_HEADERS):
-            if not await self._line():
+            if not await self._read_line():
                 return bytes(body)
         raise ValueError("too many trailers")
 
 
-def _digits(text: bytes, base: int) -> int:
-    """A length in an HTTP head: digits only (int() would take signs and underscores), and of a sane size."""
+def _parse_number(text: bytes, base: int) -> int:
+    """Parse a number in an HTTP head, and limit its size.
+
+    Only digits count: int() would take signs and underscores.
+    """
     if not text or len(text) > 8 or text.strip(b"0123456789abcdefABCDEF"[: 10 if base == 10 else 22]):
         raise ValueError("a malformed number in an HTTP head")
     number = int(text, base)

@@ -14,42 +14,45 @@ from collections.abc import Collection
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.lease import Lease
-from enforcer.stores.claims import touched
-from enforcer.stores.decoded import Decoded
+from enforcer.stores.claims import touched_clean_releases
+from enforcer.stores.decoded import DecodeCache
 from enforcer.stores.kubernetes.connection.api import Json
 
 _FIELD = "clean"
-_MOST = 300  # on one disk; the oldest go
-Known = Decoded[CleanRelease | None]  # an earlier read
+_MAX_RECORDS = 300  # on one disk; the oldest go
+CleanReleaseCache = DecodeCache[CleanRelease | None]  # an earlier read
 
 
-def written(record: CleanRelease, base: int) -> Json:
+def make_entry(record: CleanRelease, base: int) -> Json:
     """Make the entry for a record."""
-    return {**record.written(), "base": base}
+    return {**record.as_json(), "base": base}
 
 
-def decoded(spec: Json, known: Known | None = None) -> Known:
+def decode_field(spec: Json, known: CleanReleaseCache | None = None) -> CleanReleaseCache:
     """Decode the field."""
     entries = spec.get(_FIELD)
-    return (known or Decoded()).next(clean_release.read, zip(entries) if isinstance(entries, list) else ())
+    return (known or DecodeCache()).decode_next(clean_release.read, zip(entries) if isinstance(entries, list) else ())
 
 
-def _entries(spec: Json, known: Known | None = None) -> list[tuple[Json, CleanRelease]]:
-    """Skip what cannot be read: that costs a veto, and frees nothing."""
-    records = decoded(spec, known).values
+def _entries(spec: Json, known: CleanReleaseCache | None = None) -> list[tuple[Json, CleanRelease]]:
+    """List the entries with their records.
+
+    An unreadable one is skipped: that costs a veto, and frees nothing.
+    """
+    records = decode_field(spec, known).values
     return [(spec[_FIELD][at], record) for at, record in enumerate(records) if record]
 
 
-def read(spec: Json, base: int | None = None, known: Known | None = None) -> list[CleanRelease]:
+def read(spec: Json, base: int | None = None, known: CleanReleaseCache | None = None) -> list[CleanRelease]:
     """Read the records that count under this base, or all of them."""
     return [record for entry, record in _entries(spec, known) if base in (None, entry.get("base", -1))]
 
 
-def adding(spec: Json, entries: Collection[Json], known: Known | None = None) -> Json:
+def with_entries(spec: Json, entries: Collection[Json], known: CleanReleaseCache | None = None) -> Json:
     """Return the field with more entries, which replace those of the same resources."""
     replaced = {entry["resource"] for entry in entries}
     others = [each for each, _ in _entries(spec, known) if each["resource"] not in replaced]
-    return {_FIELD: [*others, *entries][-_MOST:]}
+    return {_FIELD: [*others, *entries][-_MAX_RECORDS:]}
 
 
 def without(spec: Json, records: Collection[CleanRelease]) -> Json:
@@ -57,8 +60,8 @@ def without(spec: Json, records: Collection[CleanRelease]) -> Json:
     return {_FIELD: [entry for entry, record in _entries(spec) if record not in records]}
 
 
-def untouched(spec: Json, leases: Collection[Lease], known: Known | None = None) -> Json:
+def without_touched(spec: Json, leases: Collection[Lease], known: CleanReleaseCache | None = None) -> Json:
     """Return the field without the records that one of these leases touches."""
     entries = _entries(spec, known)
-    gone = set(map(id, touched([record for _, record in entries], leases)))
+    gone = set(map(id, touched_clean_releases([record for _, record in entries], leases)))
     return {_FIELD: [entry for entry, record in entries if id(record) not in gone]}

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from enforcer.stores.kubernetes.connection.api import GROUP, ROOT, Api, Json
+from enforcer.stores.kubernetes.connection.api import GROUP, ROOT, Json, KubernetesApi
 from enforcer.util.errors import StoreUnavailable
 from enforcer.util.escape import for_terminal
 
@@ -29,8 +29,8 @@ _NAME = re.compile(rf"{_PART}(?:\.{_PART})*")  # RFC 1123, as the API server wan
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
-    """One object as it was read. ``of``: the disk or the node that it is about."""
+class StoredObject:
+    """One object as it was read. ``subject``: the disk or the node that it is about."""
 
     kind: str
     of: str
@@ -40,13 +40,13 @@ class Stored:
 
 
 def name_of(text: str) -> str:
-    """The name of an object: the text itself if Kubernetes allows that, or else its hash."""
+    """Return the name of an object: the text itself if Kubernetes allows that, or else its hash."""
     plain = len(text) <= 253 and _NAME.fullmatch(text) and not text.startswith(_HASHED)
     return text if plain else _HASHED + _digest(text)
 
 
 def label(relation: str, text: str) -> str:
-    """The key of a label, by which a list finds the objects with this relation to a disk or a node."""
+    """Return the key of the label by which a list finds objects with this relation to a disk or node."""
     return f"{relation}.{GROUP}/{_digest(text)}"
 
 
@@ -55,14 +55,17 @@ def _digest(text: str) -> str:
 
 
 @contextmanager
-def reading(kind: str, name: str) -> Iterator[None]:
-    """Turn what a malformed object raises into StoreUnavailable. To skip it could free a disk that is in use."""
+def decoding(kind: str, name: str) -> Iterator[None]:
+    """Turn the errors of a malformed object into StoreUnavailable.
+
+    To skip it could free a disk that is in use.
+    """
     try:
         yield
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
-        what = for_terminal(f"the {kind} {name} cannot be read ({type(error).__name__}: {error})", 400)
+        message = for_terminal(f"the {kind} {name} cannot be read ({type(error).__name__}: {error})", 400)
         raise StoreUnavailable(
-            what, hint=f"was it edited, or written by a newer version? kubectl get {kind}s"
+            message, hint=f"was it edited, or written by a newer version? kubectl get {kind}s"
         ) from None
 
 
@@ -81,78 +84,93 @@ def texts(value: object) -> tuple[str, ...]:
 
 
 def number(value: object) -> int:
-    """Check that a field is a whole number that a token has room for. Raises TypeError."""
+    """Check that a field is a whole number that fits into a token. Raises TypeError."""
     if type(value) is not int or not 0 <= value < 1 << 62:
         raise TypeError("a whole number is expected")
     return value
 
 
-class Objects:
-    """``key``: the field of the spec that says what an object is about. Every method raises StoreUnavailable."""
+class ObjectClient:
+    """The client for the objects of one kind.
 
-    def __init__(self, api: Api, kind: str, key: str) -> None:
+    ``key``: the field of the spec that says what an object is about. Every method raises StoreUnavailable.
+    """
+
+    def __init__(self, api: KubernetesApi, kind: str, key: str) -> None:
         self._api, self._kind, self._key, self._path = api, kind, key, f"{ROOT}/{kind.lower()}s"
 
-    async def get(self, of: str) -> Stored | None:
+    async def get(self, subject: str) -> StoredObject | None:
         """Read one, linearizably."""
-        found = await self._api.get(f"{self._path}/{name_of(of)}")
-        return None if found is None else self._read(found)
+        found = await self._api.get(f"{self._path}/{name_of(subject)}")
+        return None if found is None else self._parse(found)
 
-    async def all(self, labelled: str = "", *, since: int | None = None) -> list[Stored]:
+    async def all(self, labelled: str = "", *, since: int | None = None) -> list[StoredObject]:
         """List all, or those with a label. For ``since`` see Api.items."""
         query = {"labelSelector": labelled} if labelled else {}
-        return [*map(self._read, await self._api.items(self._path, query, since=since))]
+        return [*map(self._parse, await self._api.items(self._path, query, since=since))]
 
-    async def decoded(
-        self, of: str, decode: Callable[[Stored], _T], stand_in: Callable[[Stored], _T | None]
+    async def get_decoded(
+        self, subject: str, decode: Callable[[StoredObject], _T], placeholder: Callable[[StoredObject], _T | None]
     ) -> _T | None:
-        """Read and decode one. For a malformed one, ``stand_in`` gets it without its spec, and None lets it raise."""
-        found = await self._api.get(f"{self._path}/{name_of(of)}")
-        return None if found is None else self._decoded(found, decode, stand_in, of)
+        """Read and decode one object.
+
+        For a malformed one, ``placeholder`` gets it without its spec, and None lets it raise.
+        """
+        found = await self._api.get(f"{self._path}/{name_of(subject)}")
+        return None if found is None else self._decode(found, decode, placeholder, subject)
 
     async def all_decoded(
         self,
-        decode: Callable[[Stored], _T],
-        stand_in: Callable[[Stored], _T | None],
+        decode: Callable[[StoredObject], _T],
+        placeholder: Callable[[StoredObject], _T | None],
         labelled: str = "",
         since: int | None = None,
         page: int = 0,
     ) -> list[_T]:
-        """List as :meth:`all` does, and decode as :meth:`decoded` does."""
+        """List as :meth:`all` does, and decode as :meth:`get_decoded` does."""
         query = {"labelSelector": labelled} if labelled else {}
         items = await self._api.items(self._path, query, since=since, page=page)
-        return [self._decoded(item, decode, stand_in) for item in items]
+        return [self._decode(item, decode, placeholder) for item in items]
 
-    def _decoded(
-        self, found: Json, decode: Callable[[Stored], _T], stand_in: Callable[[Stored], _T | None], of: str = ""
+    def _decode(
+        self,
+        found: Json,
+        decode: Callable[[StoredObject], _T],
+        placeholder: Callable[[StoredObject], _T | None],
+        subject: str = "",
     ) -> _T:
         try:
-            return decode(self._read(found))
+            return decode(self._parse(found))
         except StoreUnavailable:
-            with reading(self._kind, "without a name"):
-                name, said = text(found["metadata"]["name"]), str(found.get("spec", {}).get(self._key))
-            of = of or (said if name_of(said) == name else name)
-            if (instead := stand_in(Stored(self._kind, of, 0, found["metadata"], {}))) is None:
+            with decoding(self._kind, "without a name"):
+                name, stated = text(found["metadata"]["name"]), str(found.get("spec", {}).get(self._key))
+            subject = subject or (stated if name_of(stated) == name else name)
+            if (instead := placeholder(StoredObject(self._kind, subject, 0, found["metadata"], {}))) is None:
                 raise
             return instead
 
-    async def readable(self, labelled: str) -> list[Stored]:
-        """List those with a label from the server's memory, and skip the malformed ones. No grant may go by that."""
+    async def list_readable(self, labelled: str) -> list[StoredObject]:
+        """List the objects with a label from the server's memory, and skip the malformed ones.
+
+        No grant may depend on that.
+        """
         found = []
         for item in await self._api.items(self._path, {"labelSelector": labelled}, since=0):
             with suppress(StoreUnavailable):
-                found.append(self._read(item))
+                found.append(self._parse(item))
         return found
 
-    async def ensure(self, of: str) -> Stored:
+    async def ensure(self, subject: str) -> StoredObject:
         """Read one, and create it if there is none."""
-        while (found := await self.get(of)) is None:
-            empty = self._whole(of, {"name": name_of(of)}, {})
+        while (found := await self.get(subject)) is None:
+            empty = self._build_object(subject, {"name": name_of(subject)}, {})
             if made := await self._api.send("POST", self._path, empty, otherwise=("AlreadyExists",)):
-                return self._read(made)
+                return self._parse(made)
         return found
 
-    async def swap(self, old: Stored, spec: Json, labels: Iterable[str] = (), *, held: bool = False) -> Stored | None:
+    async def swap(
+        self, old: StoredObject, spec: Json, labels: Iterable[str] = (), *, held: bool = False
+    ) -> StoredObject | None:
         """Replace it. None if it has changed, perhaps by this very write. ``held``: a deletion must wait."""
         foreign = {key: value for key, value in (old.metadata.get("labels") or {}).items() if f".{GROUP}/" not in key}
         finalizers = [each for each in old.metadata.get("finalizers") or () if each != FINALIZER]
@@ -161,27 +179,27 @@ class Objects:
             "finalizers": finalizers + [FINALIZER] * held,
             "managedFields": [{}],  # clears them; they would double the object's size
         }
-        body = self._whole(old.of, metadata, spec | {"nonce": os.urandom(6).hex()})
+        body = self._build_object(old.of, metadata, spec | {"nonce": os.urandom(6).hex()})
         done = await self._api.send("PUT", f"{self._path}/{name_of(old.of)}", body, otherwise=("Conflict", "NotFound"))
-        return None if done is None else self._read(done)
+        return None if done is None else self._parse(done)
 
-    async def delete(self, old: Stored) -> bool:
+    async def delete(self, old: StoredObject) -> bool:
         """Delete it. False if it has changed or is gone."""
         same = {"preconditions": {key: old.metadata.get(key) for key in ("uid", "resourceVersion")}}
         path = f"{self._path}/{name_of(old.of)}"
         return await self._api.send("DELETE", path, same, otherwise=("Conflict", "NotFound")) is not None
 
-    def _whole(self, of: str, metadata: Json, spec: Json) -> Json:
-        filled = {key: value for key, value in spec.items() if value} | {"v": VERSION, self._key: of}
+    def _build_object(self, subject: str, metadata: Json, spec: Json) -> Json:
+        filled = {key: value for key, value in spec.items() if value} | {"v": VERSION, self._key: subject}
         metadata = metadata | {"labels": metadata.get("labels", {}) | {NO_BACKUP: "true"}}
         return {"apiVersion": f"{GROUP}/v1", "kind": self._kind, "metadata": metadata, "spec": filled}
 
-    def _read(self, found: Json) -> Stored:
-        with reading(self._kind, "without a name"):
+    def _parse(self, found: Json) -> StoredObject:
+        with decoding(self._kind, "without a name"):
             metadata = found["metadata"]
             name = text(metadata["name"])
-        with reading(self._kind, name):
+        with decoding(self._kind, name):
             spec = found["spec"]
             if spec["v"] != VERSION or name_of(text(spec[self._key])) != name:
                 raise ValueError("another version, or another name")
-            return Stored(self._kind, spec[self._key], number(int(metadata["resourceVersion"])), metadata, spec)
+            return StoredObject(self._kind, spec[self._key], number(int(metadata["resourceVersion"])), metadata, spec)

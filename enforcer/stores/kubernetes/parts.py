@@ -8,48 +8,57 @@ from dataclasses import dataclass, field, replace
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, HeldLease, Holder, Lease, Liveness
-from enforcer.stores.claims import Ruling, Witness, judge, near
-from enforcer.stores.kubernetes.disk_leases import DiskLeases
-from enforcer.stores.kubernetes.nodes.standing import Standing
-from enforcer.stores.kubernetes.nodes.stops import Stops
+from enforcer.stores.claims import NodeLiveness, Ruling, judge, nearby_records
+from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
+from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
+from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.own_record import HOLDS, OwnRecord
-from enforcer.stores.kubernetes.records import StoreState, place_key
-from enforcer.stores.kubernetes.sessions import Sessions
+from enforcer.stores.kubernetes.records import StoreState, identity_key
+from enforcer.stores.kubernetes.sessions import SessionTracker
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
-    """``sure``: the leases that this process was granted or has adopted, and that no late write of it can touch."""
+class StoreParts:
+    """The readers and writers that the parts of the Kubernetes store share.
+
+    ``confirmed``: the leases that this process was granted or has adopted, and that no late write of it can touch.
+    """
 
     me: Holder
-    disk_leases: DiskLeases
-    sessions: Sessions
+    disk_leases: DiskLeaseObjects
+    sessions: SessionTracker
     own: OwnRecord
-    stops: Stops
-    standing: Standing
-    sure: dict[ResourceId, Lease] = field(default_factory=dict)
+    stops: StoreStops
+    readiness: StoreReadiness
+    confirmed: dict[ResourceId, Lease] = field(default_factory=dict)
 
-    async def only_copied(
+    async def leases_only_in_copies(
         self, lun: str, leases: Iterable[Lease], state: StoreState, since: int | None = None
     ) -> list[Lease]:
-        """Find the leases on a LUN that its DiskLease lacks. That must have been read before this, and ``since``."""
-        there = set(map(place_key, leases))
-        records = await self.own.others(HOLDS, lun, since=since)
+        """Find the leases on a LUN that its DiskLease lacks.
+
+        The DiskLease and ``since`` must have been read before this call.
+        """
+        stored = set(map(identity_key, leases))
+        records = await self.own.list_records(HOLDS, lun, since=since)
         copies = [lease for record in records for lease in record.copies_on(lun, state)]
-        return [lease for lease in copies if place_key(lease) not in there]
+        return [lease for lease in copies if identity_key(lease) not in stored]
 
-    async def rule(self, claims: Collection[Claim], leases: Collection[Lease]) -> Ruling:
-        """Judge a set. It reads only the sessions of those who may be in the way: a disk can have many readers."""
-        leases = near(leases, claims)
+    async def judge_claims(self, claims: Collection[Claim], leases: Collection[Lease]) -> Ruling:
+        """Judge a set of claims.
+
+        It reads only the sessions of nodes that may block it: a disk can have many readers.
+        """
+        leases = nearby_records(leases, claims)
         worst = judge(claims, self.me, (HeldLease(lease, Liveness.STRANDED) for lease in leases))
-        witness = await self.witness({held.lease.holder.node for held in worst.blocking})
-        return judge(claims, self.me, map(witness.held, leases))
+        liveness = await self.read_liveness({held.lease.holder.node for held in worst.blocking})
+        return judge(claims, self.me, map(liveness.with_liveness, leases))
 
-    async def witness(self, nodes: Collection[str]) -> Witness:
-        """Read what is known of these nodes."""
-        return self.with_me(await self.sessions.witness(nodes))
+    async def read_liveness(self, nodes: Collection[str]) -> NodeLiveness:
+        """Read the liveness of these nodes."""
+        return self.with_own_proof(await self.sessions.read_liveness(nodes))
 
-    def with_me(self, witness: Witness) -> Witness:
-        """This node knows more of its earlier boots than its session has room for."""
-        mine = witness.present.get(self.me.node) == self.me
-        return replace(witness, present={**witness.present, self.me.node: self.me}) if mine else witness
+    def with_own_proof(self, liveness: NodeLiveness) -> NodeLiveness:
+        """Add this node's full proof about its earlier boots, for which its session has no space."""
+        mine = liveness.present.get(self.me.node) == self.me
+        return replace(liveness, present={**liveness.present, self.me.node: self.me}) if mine else liveness

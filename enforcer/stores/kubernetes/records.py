@@ -31,20 +31,20 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import CLAIM, POD, Holder, Lease
 from enforcer.stores import terms
 from enforcer.stores.board import DoubleUse
-from enforcer.stores.decoded import Decoded
+from enforcer.stores.decoded import DecodeCache
 from enforcer.stores.kubernetes import cleans
 from enforcer.stores.kubernetes.connection.api import Json
-from enforcer.stores.kubernetes.objects import Stored, number, reading, text, texts
+from enforcer.stores.kubernetes.objects import StoredObject, decoding, number, text, texts
 
-MOST_SHOWN = 3
+MAX_SHOWN = 3
 _CONTENT = attrgetter("holder.session", *(x.name for x in fields(Lease) if x.name not in ("resource", "holder")))
 _TOKEN = attrgetter("token")
 #: Tells leases apart as :func:`place` does, without a call of Python code.
-place_key = attrgetter("resource.lun", "resource.path", "holder.node", "holder.boot_id")
+identity_key = attrgetter("resource.lun", "resource.path", "holder.node", "holder.boot_id")
 
 
 def write_lease(lease: Lease) -> Json:
-    """The record of a lease, without its disk and its node."""
+    """Encode the record of a lease, without its disk and its node."""
     return {
         "path": list(lease.resource.path),
         "boot": lease.holder.boot_id,
@@ -53,7 +53,7 @@ def write_lease(lease: Lease) -> Json:
         "token": lease.token,
         "since": lease.since,
         "facts": dict(lease.facts),
-        **terms.written(lease),
+        **terms.encode_terms(lease),
     }
 
 
@@ -61,7 +61,9 @@ def _read_lease(lun: str, node: str, record: Json) -> Lease:
     holder = Holder(node, text(record["boot"]), text(record["session"]))
     facts = {name: text(fact) for name, fact in record["facts"].items()}
     resource, token = ResourceId(lun, texts(record["path"])), number(record["token"])
-    return terms.read(Lease(resource, Mode(record["mode"]), holder, token, text(record["since"]), facts=facts), record)
+    return terms.decode_terms(
+        Lease(resource, Mode(record["mode"]), holder, token, text(record["since"]), facts=facts), record
+    )
 
 
 def _records(value: object) -> list[Json]:
@@ -77,16 +79,19 @@ def _listed(lists: Any) -> list[tuple[str, Json]]:
     return [(key, record) for key, records in lists.items() for record in records]
 
 
-def place(lease: Lease) -> tuple[ResourceId, str, str]:
-    """The resource and the boot of a lease."""
+def lease_identity(lease: Lease) -> tuple[ResourceId, str, str]:
+    """Return what identifies a lease: its resource, node and boot."""
     return lease.resource, lease.holder.node, lease.holder.boot_id
 
 
-def oldest(leases: Iterable[Lease]) -> list[Lease]:
-    """Keep one lease for each place. A node has two while it writes a set, and uses only the older one."""
+def oldest_leases(leases: Iterable[Lease]) -> list[Lease]:
+    """Keep the oldest lease for each resource and boot.
+
+    A node has two while it writes a set, and uses only the older one.
+    """
     found: dict[object, Lease] = {}
     for lease in sorted(leases, key=_TOKEN):
-        found.setdefault(place_key(lease), lease)
+        found.setdefault(identity_key(lease), lease)
     return list(found.values())
 
 
@@ -94,27 +99,30 @@ def oldest(leases: Iterable[Lease]) -> list[Lease]:
 class DiskLease:
     """All leases on one LUN, the lowest token first."""
 
-    stored: Stored
+    stored: StoredObject
     leases: tuple[Lease, ...]
-    _known: Decoded[Lease] = field(default_factory=Decoded, compare=False, repr=False)
-    known_cleans: cleans.Known | None = field(default=None, compare=False, repr=False)
+    _known: DecodeCache[Lease] = field(default_factory=DecodeCache, compare=False, repr=False)
+    known_clean_releases: cleans.CleanReleaseCache | None = field(default=None, compare=False, repr=False)
 
     @classmethod
-    def read(cls, stored: Stored, before: DiskLease | None = None) -> DiskLease:
+    def read(cls, stored: StoredObject, before: DiskLease | None = None) -> DiskLease:
         """Decode it. An earlier read only saves work."""
         before = before or cls(stored, ())
-        with reading(stored.kind, stored.metadata["name"]):
+        with decoding(stored.kind, stored.metadata["name"]):
             records = [(stored.of, node, each) for node, each in _listed(stored.spec.get("holders", {}))]
-            known = before._known.next(_read_lease, records)
+            known = before._known.decode_next(_read_lease, records)
         leases = tuple(sorted(known.values, key=_TOKEN))
-        return cls(stored, leases, known, cleans.decoded(stored.spec, before.known_cleans))
+        return cls(stored, leases, known, cleans.decode_field(stored.spec, before.known_clean_releases))
 
-    def having(self, fields: Json) -> DiskLease:
+    def with_fields(self, fields: Json) -> DiskLease:
         """Return it with other fields beside the leases, for the next write."""
         return replace(self, stored=replace(self.stored, spec=self.stored.spec | fields))
 
     def spec_with(self, leases: Collection[Lease]) -> Json:
-        """The spec for these leases. A record that stays is written as it was read, with keys that we do not know."""
+        """Build the spec for these leases.
+
+        A record that stays is written as it was read, with keys that we do not know.
+        """
         holders: dict[str, list[Json]] = {}
         for lease, record in zip(leases, self._known.records(leases), strict=True):
             holders.setdefault(lease.holder.node, []).append(record or self._record_of(lease))
@@ -125,7 +133,11 @@ class DiskLease:
         # A reader that was there already changes nothing, so a fellow reader can give its record back.
         tokens = {lease.token for lease in self.leases}
         touching = [lease for lease in leases if lease.mode is not Mode.PR or lease.token not in tokens]
-        return {"holders": holders, "shown": shown, **cleans.untouched(self.stored.spec, touching, self.known_cleans)}
+        return {
+            "holders": holders,
+            "shown": shown,
+            **cleans.without_touched(self.stored.spec, touching, self.known_clean_releases),
+        }
 
     def _record_of(self, lease: Lease) -> Json:
         node = lease.holder.node
@@ -135,14 +147,14 @@ class DiskLease:
 
 def _column(values: Iterable[str]) -> str:
     found = sorted(set(values) - {""})
-    return ",".join(found[:MOST_SHOWN]) + (f" and {len(found) - MOST_SHOWN} more" if found[MOST_SHOWN:] else "")
+    return ",".join(found[:MAX_SHOWN]) + (f" and {len(found) - MAX_SHOWN} more" if found[MAX_SHOWN:] else "")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSession:
     """The renewals of one node's last boot, and the facts about its boots."""
 
-    stored: Stored
+    stored: StoredObject
     holder: Holder  # without a boot id if the node has never renewed
     beat: int
     renewed: str
@@ -154,9 +166,9 @@ class NodeSession:
     _system_uuid: str = ""
 
     @classmethod
-    def read(cls, stored: Stored) -> NodeSession:
+    def read(cls, stored: StoredObject) -> NodeSession:
         get = stored.spec.get
-        with reading(stored.kind, stored.metadata["name"]):
+        with decoding(stored.kind, stored.metadata["name"]):
             return cls(
                 stored,
                 Holder(stored.of, text(get("boot", "")), text(get("session", "")), texts(get("after", []))),
@@ -171,8 +183,11 @@ class NodeSession:
             )
 
 
-def last_renewal(session: Stored) -> Json:
-    """Name a session's last renewal. A field with this value is void after the next one, also of an older keeper."""
+def last_renewal(session: StoredObject) -> Json:
+    """Identify a session's last renewal.
+
+    A field with this value is void after the next one, also of an older keeper.
+    """
     return {key: session.spec.get(key) for key in ("beat", "renewed") if key in session.spec}
 
 
@@ -183,7 +198,7 @@ def system_uuid(session: NodeSession) -> str:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """A node's word that its leases say what it uses, after this stop of the store."""
+    """A node's statement that its leases match its uses, after this stop of the store."""
 
     stop: str
     boot_id: str
@@ -195,7 +210,7 @@ class NodeReport:
 class NodeDisk:
     """All that one node writes about itself, except its renewals."""
 
-    stored: Stored
+    stored: StoredObject
     holder: Holder
     entries: tuple[str, ...]  # as it has published them (model/disks/disk_facts.py)
     policy: str
@@ -205,22 +220,22 @@ class NodeDisk:
     uses: tuple[DoubleUse, ...]
     copies: Mapping[str, tuple[Lease, ...]]  # by LUN
     report: NodeReport
-    _known: Decoded[Lease] = field(default_factory=Decoded, compare=False, repr=False)
+    _known: DecodeCache[Lease] = field(default_factory=DecodeCache, compare=False, repr=False)
 
     @classmethod
-    def read(cls, stored: Stored, before: NodeDisk | None = None) -> NodeDisk:
+    def read(cls, stored: StoredObject, before: NodeDisk | None = None) -> NodeDisk:
         """Decode it. An earlier read only saves work."""
         get, node = stored.spec.get, stored.of
-        with reading(stored.kind, stored.metadata["name"]):
+        with decoding(stored.kind, stored.metadata["name"]):
             same = before if before and get("luns", []) == list(before.entries) else None
             entries = same.entries if same else texts(get("luns", []))
             records = [(lun, node, each) for lun, each in _listed(get("copies", {}))]
-            known = (before._known if before else Decoded()).next(_read_lease, records)
+            known = (before._known if before else DecodeCache()).decode_next(_read_lease, records)
             copies: dict[str, list[Lease]] = {lun: [] for lun in get("copies", {})}
             for lease in known.values:
                 copies[lease.resource.lun].append(lease)
-            said = get("report", {})
-            knows = texts(said.get("knows", []))
+            report = get("report", {})
+            knows = texts(report.get("knows", []))
             return cls(
                 stored,
                 Holder(node, text(get("boot", "")), text(get("session", ""))),
@@ -232,7 +247,7 @@ class NodeDisk:
                 tuple(_read_use(node, use) for use in _records(get("uses", []))),
                 {lun: tuple(leases) for lun, leases in copies.items()},
                 NodeReport(
-                    text(said.get("stop", "")), text(said.get("boot", "")), number(said.get("highest", 0)), knows
+                    text(report.get("stop", "")), text(report.get("boot", "")), number(report.get("highest", 0)), knows
                 ),
                 known,
             )
@@ -240,26 +255,26 @@ class NodeDisk:
     def with_copies(self, leases: Collection[Lease]) -> Json:
         """Return the field for these copies."""
         # Most come from a DiskLease, and are equal to a copy whose record is at hand.
-        known = {place_key(each): each for each in self._known.values}
-        leases = [same if (same := known.get(place_key(x))) and _CONTENT(same) == _CONTENT(x) else x for x in leases]
+        known = {identity_key(each): each for each in self._known.values}
+        leases = [same if (same := known.get(identity_key(x))) and _CONTENT(same) == _CONTENT(x) else x for x in leases]
         copies: dict[str, list[Json]] = {}
         for lease, record in zip(leases, self._known.encoded(write_lease, leases), strict=True):
             copies.setdefault(lease.resource.lun, []).append(record)
         return {"copies": copies}
 
     def copies_on(self, lun: str, state: StoreState) -> tuple[Lease, ...]:
-        """Its copies for one LUN. Those of a node that has not reported to a rebuild are void."""
+        """Return its copies for one LUN. Those of a node that has not reported to a rebuild are void."""
         return self.copies.get(lun, ()) if state.stop in ("", self.report.stop) else ()
 
 
 def luns_in(entries: Collection[str]) -> frozenset[str]:
-    """All names by which a node that has published these entries knows its LUNs."""
-    told = disk_facts.read(entries)
-    return told.luns | told.former
+    """Return all names by which a node that has published these entries knows its LUNs."""
+    published = disk_facts.read(entries)
+    return published.luns | published.former
 
 
 def write_use(use: DoubleUse) -> Json:
-    """The record of a use without a lease."""
+    """Encode the record of a use without a lease."""
     return {"boot": use.boot_id, "resource": str(use.resource), "says": use.says, "holders": list(use.holders)}
 
 
@@ -277,9 +292,9 @@ class StoreState:
     base: int = 0
 
     @classmethod
-    def read(cls, stored: Stored | None) -> StoreState:
+    def read(cls, stored: StoredObject | None) -> StoreState:
         if stored is None:
             return cls()
         get = stored.spec.get
-        with reading(stored.kind, stored.of):
+        with decoding(stored.kind, stored.of):
             return cls(text(get("stop", "")), text(get("stopped", "")), number(get("base", 0)))

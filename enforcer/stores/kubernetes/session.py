@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""This node's session in Kubernetes: a counter that the keeper raises. The deadlines are those of etcd's session.
+"""This node's session in Kubernetes: a counter that the keeper raises.
+
+The deadlines are those of etcd's session.
 
 A renewal is one write that names the version of the last one. It fails if anything else has happened to the object: a
 fencing, another machine with this name, a restore. Only then does the keeper read.
 
-A lower counter than this node remembers means that the store went back in time. The keeper then stops the store for
-all nodes, and renews on, because a stop cuts nobody off.
+A lower counter than this node remembers means that the store went back in time. The keeper then stops the store for all
+nodes, and renews on, because a stop cuts nobody off.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from enforcer.model.deadlines import ROUND_S
 from enforcer.model.lease import Holder
 from enforcer.node.former_names import former_names
 from enforcer.node.session import SessionFacts
-from enforcer.settings import Store
-from enforcer.stores.etcd.records import MOST_AFTER, utc_now
-from enforcer.stores.kubernetes.connection.api import Api
-from enforcer.stores.kubernetes.mark import Mark, read_mark, write_mark
+from enforcer.settings import StoreSettings
+from enforcer.stores.etcd.records import MAX_EARLIER_BOOTS, utc_now
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
+from enforcer.stores.kubernetes.mark import RenewalMark, read_mark, write_mark
 from enforcer.stores.kubernetes.nodes import ring
 from enforcer.stores.kubernetes.nodes.node_info import node_info
-from enforcer.stores.kubernetes.nodes.stops import Stops
+from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.records import NodeSession, system_uuid
-from enforcer.stores.kubernetes.sessions import Sessions, has_taint, node_path
+from enforcer.stores.kubernetes.sessions import SessionTracker, has_taint, node_path
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import BadConfiguration, Hint, LeaseLost, StoreUnavailable
 
@@ -43,12 +45,14 @@ class KubernetesSession:
     last_pet_ns = 0  # no watchdog is fed with this store
     least_ttl_s = 0  # each renewal names its own ttl
 
-    def __init__(self, api: Api, store: Store, holder: Holder, run_dir: Path, state_dir: Path) -> None:
+    def __init__(
+        self, api: KubernetesApi, store: StoreSettings, holder: Holder, run_dir: Path, state_dir: Path
+    ) -> None:
         self.holder = holder
         self.facts: SessionFacts | None = None  # None: there is no session, or it was lost
-        self._sessions, self._stops, self._ca = Sessions(api, holder), Stops(api), Path(store.ca)
+        self._sessions, self._stops, self._ca = SessionTracker(api, holder), StoreStops(api), Path(store.ca)
         self._deadlines, self._run_dir, self._state_dir = store.deadlines(), run_dir, state_dir
-        self._mark, self._renewed_ns = Mark(), 0
+        self._mark, self._renewed_ns = RenewalMark(), 0
         self._began_ns = boot_ns()
         self._last: NodeSession | None = None
         self._saving: asyncio.Task[None] | None = None
@@ -58,30 +62,32 @@ class KubernetesSession:
 
     @property
     def deadline_ns(self) -> int:
-        """CLOCK_BOOTTIME nanoseconds until which this node may begin to write; 0 without a session."""
+        """The time (CLOCK_BOOTTIME, ns) until which this node may begin to write; 0 without a session."""
         return self._deadlines.stop_ns(self._renewed_ns) if self.facts is not None else 0
 
     async def open(self) -> SessionFacts:
-        """Begin to renew. The session of another boot must stand still first.
+        """Start to renew. The session of another boot must have stopped renewing first.
 
         Raises BadConfiguration if somebody renews that and the Node is not this machine's, LeaseLost if this boot is
         fenced, and StoreUnavailable.
         """
-        self._mark = self._mark if self._mark.owner else await asyncio.to_thread(self._recall)
+        self._mark = self._mark if self._mark.owner else await asyncio.to_thread(self._load_mark)
         for name in former_names(self._run_dir):
             if former := await self._sessions.get(name, lenient=True):
                 self._check_unfenced(former)
-        first, look_s = 0, self._deadlines.ttl_s / 4
+        first, node_timeout_s = 0, self._deadlines.ttl_s / 4
         while True:
             found = await self._read()
-            if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found) > self._spared_s(found):
+            if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found) > self._skipped_wait_s(
+                found
+            ):
                 first = first or found.beat
                 if found.beat > first:
-                    await self._look_at_node(look_s)
+                    await self._check_node(node_timeout_s)
                 if found.beat > first + 1:  # one renewal may have been on its way
-                    raise self._name_taken(found)
+                    raise self._name_taken_error(found)
                 await asyncio.sleep(POLL_S)
-            elif done := await self._beat(found, await self._look_at_node(look_s)):
+            elif done := await self._write_renewal(found, await self._check_node(node_timeout_s)):
                 self.facts = SessionFacts(0, done.beat, done.ttl_s)
                 return self.facts
 
@@ -90,9 +96,9 @@ class KubernetesSession:
         try:
             async with asyncio.timeout(budget_s):
                 found = self._last or await self._read()
-                saw_taint = await self._look_at_node(budget_s / 2)
+                saw_taint = await self._check_node(budget_s / 2)
                 while self.facts is not None and found.holder == self.holder:
-                    if await self._beat(found, saw_taint):
+                    if await self._write_renewal(found, saw_taint):
                         return
                     found = await self._read()
             raise LeaseLost("the node's record in the lease store is gone or not ours any more")
@@ -102,15 +108,21 @@ class KubernetesSession:
             self.facts = None
             raise
 
-    def _name_taken(self, found: NodeSession) -> BadConfiguration | StoreUnavailable:
-        """A replacement tries again. Two kubelets take turns at their Node, so one look does not end its claim."""
-        what = f"two nodes use the name {self.holder.node!r}: boot id {found.holder.boot_id} keeps it alive"
-        if boot_ns() < self._claim_ends_ns:
-            return StoreUnavailable(f"{what}; this one joins when that machine has stopped")
-        return BadConfiguration(what, hint="give every node a name of its own, or stop the other one")
+    def _name_taken_error(self, found: NodeSession) -> BadConfiguration | StoreUnavailable:
+        """Build the error for a name that another boot keeps alive; a replacement gets one that it retries.
 
-    def _spared_s(self, found: NodeSession) -> float:
-        """After a reboot, pods need not wait for a whole ttl, if the last renewal is proven to be this machine's."""
+        Two kubelets alternate at their Node, so one read does not end its claim.
+        """
+        message = f"two nodes use the name {self.holder.node!r}: boot id {found.holder.boot_id} keeps it alive"
+        if boot_ns() < self._claim_ends_ns:
+            return StoreUnavailable(f"{message}; this one joins when that machine has stopped")
+        return BadConfiguration(message, hint="give every node a name of its own, or stop the other one")
+
+    def _skipped_wait_s(self, found: NodeSession) -> float:
+        """Return the part of the ttl that need not be waited for after a reboot.
+
+        Pods need not wait for a whole ttl if the last renewal is proven to be this machine's.
+        """
         ours = self.holder.follows(found.holder.boot_id) and found.beat == self._mark.beat
         return max(0.0, found.ttl_s - REBOOT_RENEWALS * self._deadlines.renew_s) if ours else 0.0
 
@@ -122,7 +134,7 @@ class KubernetesSession:
                 why = f"it shows renewal {found.beat} of {self.holder.node}, after {mark.beat}"
                 await self._stops.stop(f"the lease store went back in time ({why})")
             mark = mark._replace(beat=found.beat, excused=found.unheard or mark.excused)
-        await self._note(mark, asked_ns)
+        await self._update_mark(mark, asked_ns)
         self._check_unfenced(found)
         return found
 
@@ -133,8 +145,11 @@ class KubernetesSession:
                 hint="reboot this node",
             )
 
-    async def _look_at_node(self, limit_s: float) -> bool:
-        """Note whose machine the Node is. True if it has the taint, and in doubt, so that none fences this boot."""
+    async def _check_node(self, limit_s: float) -> bool:
+        """Read the Node, note whose machine it is, and return True if it has the taint.
+
+        It is also True if that is uncertain, so that no taint fences this boot.
+        """
         me, saw_taint, may_be_ours = self.holder, True, True
         with contextlib.suppress(StoreUnavailable, TimeoutError):
             async with asyncio.timeout(limit_s):
@@ -146,7 +161,7 @@ class KubernetesSession:
             self._claim_ends_ns = boot_ns() + int(self._deadlines.ttl_s * 1e9)
         return saw_taint
 
-    async def _beat(self, found: NodeSession, saw_taint: bool) -> NodeSession | None:
+    async def _write_renewal(self, found: NodeSession, saw_taint: bool) -> NodeSession | None:
         me = self.holder
         uuid = self._system_uuid or (system_uuid(found) if found.holder.boot_id == me.boot_id else "")
         after = me.after if me.after is not None else (found.holder.boot_id, *(found.holder.after or ()))
@@ -156,7 +171,7 @@ class KubernetesSession:
             labels=[ring.WATCHING, ring.RETIRING] * self._is_watching(),
             boot=me.boot_id,
             session=me.session,
-            after=[boot for boot in after if boot and boot != me.boot_id][:MOST_AFTER],
+            after=[boot for boot in after if boot and boot != me.boot_id][:MAX_EARLIER_BOOTS],
             ttl=int(self._deadlines.ttl_s),
             beat=found.beat + 1,
             renewed=utc_now(),
@@ -166,7 +181,7 @@ class KubernetesSession:
         )
         if done is not None:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())
-            await self._note(self._mark._replace(beat=done.beat), sent_ns)
+            await self._update_mark(self._mark._replace(beat=done.beat), sent_ns)
         return done
 
     def _is_watching(self) -> bool:
@@ -174,17 +189,20 @@ class KubernetesSession:
         last_ns = max(self._began_ns, ring.last_watch_ns(self._run_dir))
         return boot_ns() - last_ns <= (self._deadlines.ttl_s / 2 + 2 * ROUND_S) * 1e9
 
-    def _recall(self) -> Mark:
-        """The mark of this boot, or else of an earlier one. A node that has joined another cluster has none."""
+    def _load_mark(self) -> RenewalMark:
+        """Load the mark of this boot, or else of an earlier one.
+
+        A node that has joined another cluster has none.
+        """
         try:
             owner = f"{self.holder.node} {hashlib.sha256(self._ca.read_bytes().strip()).hexdigest()[:16]}"
         except OSError as error:
             raise StoreUnavailable(f"{self._ca} cannot be read: {error.strerror}", hint=Hint.DOCTOR) from None
         if (mark := read_mark(self._run_dir)).owner != owner:
             mark = read_mark(self._state_dir)._replace(since_ns=0, reached_ns=0)
-        return mark if mark.owner == owner else Mark(owner)
+        return mark if mark.owner == owner else RenewalMark(owner)
 
-    async def _note(self, mark: Mark, asked_ns: int) -> None:
+    async def _update_mark(self, mark: RenewalMark, asked_ns: int) -> None:
         """Remember the answer to a request of that time. A disk that hangs must not delay the next renewal."""
         now_ns, before = boot_ns(), self._mark
         away = not mark.reached_ns or now_ns - mark.reached_ns > self._deadlines.ttl_s / 2 * 1e9

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A look at the running nodes before a node joins. It changes nothing."""
+"""Reads the running nodes before a node joins. It changes nothing."""
 
 from __future__ import annotations
 
@@ -8,24 +8,27 @@ import time
 from datetime import datetime
 
 from enforcer.model.lease import NodeRecord
-from enforcer.settings import Store
-from enforcer.stores.kubernetes.connection.api import Api
-from enforcer.stores.kubernetes.objects import Objects
+from enforcer.settings import StoreSettings
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
+from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
 
-_MOST = 20  # each node of a rollout looks, and the records of all would be many megabytes
+_MAX_NODES = 20  # each node of a rollout looks, and the records of all would be many megabytes
 _CLOCKS_DIFFER_S = 60.0
 
 
-async def live_nodes(store: Store) -> list[NodeRecord]:
-    """Read the records of some nodes that have renewed lately. No lease may depend on that. Raises StoreUnavailable."""
-    api = Api(store)
+async def live_nodes(store: StoreSettings) -> list[NodeRecord]:
+    """Read the records of some nodes that have renewed lately.
+
+    No lease may depend on that. Raises StoreUnavailable.
+    """
+    api = KubernetesApi(store)
     try:
         await api.authenticate()
-        sessions = await Objects(api, "NodeSession", "node").all_decoded(NodeSession.read, NodeSession.read)
-        records = Objects(api, "NodeDisk", "node")
-        names = [each.holder.node for each in sessions if _has_renewed(each)][:_MOST]
-        found = [await records.decoded(name, NodeDisk.read, NodeDisk.read) for name in names]
+        sessions = await ObjectClient(api, "NodeSession", "node").all_decoded(NodeSession.read, NodeSession.read)
+        records = ObjectClient(api, "NodeDisk", "node")
+        names = [each.holder.node for each in sessions if _has_renewed(each)][:_MAX_NODES]
+        found = [await records.get_decoded(name, NodeDisk.read, NodeDisk.read) for name in names]
     finally:
         await api.close()
     return [NodeRecord(each.holder, each.policy, each.entries, live=True) for each in found if each]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the nodes of a sanlock cluster have in common: one device, and on it a place for each host's records.
+"""The record area that the nodes of a sanlock cluster share: one device, with a place for each host.
 
 =================  ==================================================================================================
 at                 holds
@@ -23,8 +23,8 @@ fails, because the old leader may hide that the lease was given away. A write th
 leader further back, and ``repaired_leader`` then moves it forward. To a step, that is one more late write.
 
 **A damaged copy** never brings back what was before. Both copies are written, one after the other, before a write
-counts. So one of them may be torn or rot; if no good copy bears the highest sequence that any header shows, or if
-both headers of a host are gone (blank ones are not: all were written at the beginning), the answer is UNKNOWN.
+counts. So one of them may be torn or rot; if no good copy bears the highest sequence that any header shows, or if both
+headers of a host are gone (blank ones are not: all were written at the beginning), the answer is UNKNOWN.
 
 Everything goes past the page cache (O_DIRECT), which would hide other hosts' writes.
 """
@@ -76,7 +76,7 @@ class WrongLeader(NotWritten):
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """Who holds, or held, the lease that writers hold."""
+    """The leader record: the current or last holder of the writers' lease."""
 
     lver: int
     host_id: int
@@ -85,8 +85,8 @@ class Leader:
 
 
 @dataclass(frozen=True, slots=True)
-class Delta:
-    """What a host wrote into the lock space last."""
+class DeltaLease:
+    """A host's delta lease: its last write into the lock space."""
 
     generation: int
     timestamp: int  # its monotonic clock in seconds; 0: it has left
@@ -94,8 +94,8 @@ class Delta:
 
 
 @dataclass(frozen=True, slots=True)
-class Geometry:
-    """The head."""
+class AreaGeometry:
+    """The layout of the area, as its head states it."""
 
     hosts: int
     body_bytes: int
@@ -115,88 +115,102 @@ class Geometry:
 
 
 @dataclass(frozen=True, slots=True)
-class Image:
-    """One read of the area. Whether it is of one moment, the leader before and after it tells."""
+class AreaImage:
+    """One read of the area.
 
-    geometry: Geometry
+    The leader records before and after it show whether it is of one moment.
+    """
+
+    geometry: AreaGeometry
     sequence: int
     body: bytes
-    whole: bool  # both copies of it are good
-    deltas: Mapping[int, Delta]
+    is_intact: bool  # both copies of it are good
+    deltas: Mapping[int, DeltaLease]
 
 
-class Area:
-    """The area on ``device``. Every call blocks for as long as the disk does, and raises StoreUnavailable."""
+class RecordArea:
+    """The record area on ``device``.
+
+    Every call blocks for as long as the disk does, and raises StoreUnavailable.
+    """
 
     def __init__(
-        self, device: str, space: str, watched: Callable[[], AbstractContextManager[None]] = nullcontext
+        self, device: str, space: str, timed_access: Callable[[], AbstractContextManager[None]] = nullcontext
     ) -> None:
-        """``watched``: surrounds each single request to the disk."""
-        self._watched = watched
+        """Name the area. ``timed_access`` surrounds each single request to the disk."""
+        self._timed_access = timed_access
         self.device, self.space = device, space
         self._damaged_copies: set[tuple[int, int]] = set()  # of the newest records at the last read: host id, copy
 
     def leader(self) -> Leader:
-        """The lease as it stands on the disk now."""
+        """Read the leader record of the writers' lease."""
         with self._opened(os.O_RDONLY) as fd:
             return self._leader(fd)
 
     def repaired_leader(self) -> Leader:
-        """Read the lease, and repair it if a late write has set it so far back that sanlock 3.8 gives it to nobody."""
+        """Read the leader record, and repair it if a late write has set it too far back.
+
+        sanlock 3.8 would then give the lease to nobody.
+        """
         sector = self.sector_bytes()
         with self._opened(os.O_RDONLY) as fd:
             lease = self._get(fd, LOCK_AT, -(-(sectors.FIRST_BALLOT + HOSTS) * sector // BLOCK) * BLOCK)
-            found = self._leader_in(lease)
+            found = self._parse_leader(lease)
             repaired = sectors.caught_up_leader(lease, sector)
             if repaired is None or self._leader(fd) != found:  # the sectors of one read are not of one moment
                 return found
-        with self._opened(os.O_RDWR | os.O_DSYNC) as fd, self._watched():
+        with self._opened(os.O_RDWR | os.O_DSYNC) as fd, self._timed_access():
             _write_exactly(fd, LOCK_AT, repaired)  # the next sectors are other hosts'
-        return self._leader_in(repaired)
+        return self._parse_leader(repaired)
 
-    def read(self) -> Image:
-        """Everything. Raises BadConfiguration for a device that was not made for this."""
+    def read(self) -> AreaImage:
+        """Read the whole area. Raises BadConfiguration for a device that was not made for this."""
         with self._opened(os.O_RDONLY) as fd:
             geometry, found = self._headers(fd)
-            body, whole = self._newest(fd, geometry, found)
-            return Image(geometry, max(found.values()), body, whole, self._deltas(fd, geometry.hosts))
+            body, whole = self._newest_body(fd, geometry, found)
+            return AreaImage(geometry, max(found.values()), body, whole, self._deltas(fd, geometry.hosts))
 
-    def deltas(self) -> Mapping[int, Delta]:
-        """The lock space alone."""
+    def deltas(self) -> Mapping[int, DeltaLease]:
+        """Read only the lock space."""
         with self._opened(os.O_RDONLY) as fd:
             return self._deltas(fd, HOSTS)
 
     def write(self, lease: Leader, sequence: int, body: bytes, *, end_s: float) -> None:
-        """Both copies of this host, which ``lease`` names; nothing is begun after ``end_s`` (monotonic clock).
+        """Write both copies of the host that ``lease`` names.
+
+        Nothing is begun after ``end_s`` (monotonic clock).
 
         Raises StoreUnavailable if the lease is not ours any more: what was written does not count then.
         """
         with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
             geometry, found = self._headers(fd)
             if len(body) > geometry.body_bytes:
-                what = f"the records do not fit into the {geometry.body_bytes} bytes of a body"
-                raise self._trouble(what, "enforcer who shows leases that nobody needs", NotWritten)
+                problem = f"the records do not fit into the {geometry.body_bytes} bytes of a body"
+                raise self._error(problem, "enforcer who shows leases that nobody needs", NotWritten)
             if not 0 < lease.host_id <= geometry.hosts:
                 raise BadConfiguration(f"{self.device} is made for host ids 1 to {geometry.hosts}")
             try:
-                self._still(fd, lease)
+                self._require_lease(fd, lease)
             except StoreUnavailable as error:
                 raise WrongLeader(str(error), hint=error.hint) from None
             if time.monotonic() >= end_s:
-                raise self._trouble("took too long", "look for disk errors in the kernel log", NotWritten)
+                raise self._error("took too long", "look for disk errors in the kernel log", NotWritten)
             good = {place: number for place, number in found.items() if place not in self._damaged_copies}
             worse_first = sorted(COPIES, key=lambda copy: good.get((lease.host_id, copy), -1))
             for copy in worse_first:
                 slot = (_SLOT_MAGIC, lease.host_id, copy, geometry.first_token, sequence, len(body))
                 self._put(fd, geometry.body_at(lease.host_id, copy), body)
-                self._put(fd, geometry.header_at(lease.host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
-            self._still(fd, lease)
+                self._put(fd, geometry.header_at(lease.host_id, copy), _with_digest(_SLOT.pack(*slot, _digest(body))))
+            self._require_lease(fd, lease)
             if max(self._headers(fd)[1].values()) != sequence:
-                raise self._trouble("was written by another host at the same time", "restart sanlock on every node")
+                raise self._error("was written by another host at the same time", "restart sanlock on every node")
 
     def format(self, body: bytes, first_token: int, hosts: int = HOSTS, body_bytes: int = BODY_BYTES) -> None:
-        """The head and an empty slot for every host id. The head comes last: half an area is none."""
-        geometry = Geometry(hosts, body_bytes, first_token, self.space)
+        """Write the head and an empty slot for every host id.
+
+        The head comes last, so that half an area does not count as one.
+        """
+        geometry = AreaGeometry(hosts, body_bytes, first_token, self.space)
         with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
             self._put(fd, HEAD_AT, b"")
             leases = self._get(fd, 0, HEAD_AT)
@@ -206,25 +220,25 @@ class Area:
                 for copy in COPIES:
                     slot = (_SLOT_MAGIC, host_id, copy, first_token, first_token, len(body))
                     self._put(fd, geometry.body_at(host_id, copy), body)
-                    self._put(fd, geometry.header_at(host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
+                    self._put(fd, geometry.header_at(host_id, copy), _with_digest(_SLOT.pack(*slot, _digest(body))))
             head = (_HEAD_MAGIC, VERSION, hosts, body_bytes, first_token, self.space.encode())
-            self._put(fd, HEAD_AT, _sealed(_HEAD.pack(*head)))
+            self._put(fd, HEAD_AT, _with_digest(_HEAD.pack(*head)))
 
     def sector_bytes(self) -> int:
-        """512 or 4096; a file has 512."""
+        """Return the sector size: 512 or 4096. A file has 512."""
         with self._opened(os.O_RDONLY) as fd:
             if not stat.S_ISBLK(os.fstat(fd).st_mode):
                 return 512
             return int(struct.unpack("i", fcntl.ioctl(fd, _BLKSSZGET, b"\0" * 4))[0])
 
-    def occupied(self) -> tuple[str, bool]:
-        """What stands in the way of formatting, as a clause, "" for nothing; and whether there is an area of ours."""
+    def format_blocker(self) -> tuple[str, bool]:
+        """Return what blocks formatting ("" for nothing), and whether the disk has an area of ours."""
         with self._opened(os.O_RDONLY) as fd:
             size = _size(fd)
-            end = Geometry(HOSTS, BODY_BYTES, 0, "").end
+            end = AreaGeometry(HOSTS, BODY_BYTES, 0, "").end
             if size < end:
                 return f"is too short: {size} bytes, and {end} are needed", False
-            if _genuine(self._get(fd, HEAD_AT, BLOCK), _HEAD.size):
+            if _has_valid_digest(self._get(fd, HEAD_AT, BLOCK), _HEAD.size):
                 geometry = self._geometry(fd)
                 here = [str(number) for number, delta in self._deltas(fd, geometry.hosts).items() if delta.timestamp]
                 return f"is in use by host {', '.join(here)}" if here else "", True
@@ -236,33 +250,33 @@ class Area:
     # -- pieces ----------------------------------------------------------------------------------------------------
 
     def _get(self, fd: int, at: int, size: int) -> bytes:
-        with self._watched():
+        with self._timed_access():
             return _pread(fd, at, size)
 
     def _put(self, fd: int, at: int, data: bytes) -> None:
-        with self._watched():
+        with self._timed_access():
             _pwrite(fd, at, data)
 
-    def _still(self, fd: int, lease: Leader) -> None:
+    def _require_lease(self, fd: int, lease: Leader) -> None:
         if self._leader(fd) != lease:
-            raise self._trouble("was written too late: sanlock has given the lease away", "systemctl status sanlock")
+            raise self._error("was written too late: sanlock has given the lease away", "systemctl status sanlock")
 
     def _leader(self, fd: int) -> Leader:
-        return self._leader_in(self._get(fd, LOCK_AT, BLOCK))
+        return self._parse_leader(self._get(fd, LOCK_AT, BLOCK))
 
-    def _leader_in(self, data: bytes) -> Leader:
+    def _parse_leader(self, data: bytes) -> Leader:
         record = _RECORD.unpack_from(data)
         magic, _, _, _, _, _, owner, generation, lver, space, name, stamp = record
         if (magic, _text(space), _text(name)) != (_PAXOS, self.space, LOCK):
-            raise self._trouble(
+            raise self._error(
                 f"holds no lease {self.space}/{LOCK} of sanlock", f"enforcer sanlock init {quote(self.device)}"
             )
         return Leader(lver, owner, generation, stamp != 0)
 
-    def _deltas(self, fd: int, hosts: int) -> Mapping[int, Delta]:
+    def _deltas(self, fd: int, hosts: int) -> Mapping[int, DeltaLease]:
         (sector,) = struct.unpack_from("<I", self._get(fd, 0, BLOCK), 12)
         if sector not in (512, BLOCK):
-            raise self._trouble("holds no lock space of sanlock", f"enforcer sanlock init {quote(self.device)}")
+            raise self._error("holds no lock space of sanlock", f"enforcer sanlock init {quote(self.device)}")
         data = self._get(fd, 0, -(-hosts * sector // BLOCK) * BLOCK)
         found = {}
         for number in range(1, hosts + 1):
@@ -270,23 +284,26 @@ class Area:
             magic, *_, generation, _lver, space, _name, stamp = _RECORD.unpack_from(data, at)
             if magic != _DELTA or _text(space) != self.space:
                 dump = "sanlock direct dump " + quote(self.device.replace(":", r"\:"))  # a colon would end the path
-                raise self._trouble(f"has no delta lease of {self.space} for host id {number}", dump)
-            found[number] = Delta(generation, stamp, *_IO_TIMEOUT.unpack_from(data, at + _IO_TIMEOUT_AT))
+                raise self._error(f"has no delta lease of {self.space} for host id {number}", dump)
+            found[number] = DeltaLease(generation, stamp, *_IO_TIMEOUT.unpack_from(data, at + _IO_TIMEOUT_AT))
         return found
 
-    def _geometry(self, fd: int) -> Geometry:
+    def _geometry(self, fd: int) -> AreaGeometry:
         data = self._get(fd, HEAD_AT, BLOCK)
         magic, version, hosts, body_bytes, first_token, space = _HEAD.unpack_from(data)
-        if not _genuine(data, _HEAD.size) or magic != _HEAD_MAGIC or version != VERSION:
+        if not _has_valid_digest(data, _HEAD.size) or magic != _HEAD_MAGIC or version != VERSION:
             hint = f"enforcer sanlock init {quote(self.device)}, once, on one node"
             raise BadConfiguration(f"{self.device} is not a record area of enforcer, or is damaged", hint=hint)
         if _text(space) != self.space:
             hint = "set [store] cluster, or another device"
             raise BadConfiguration(f"{self.device} is of the cluster {_text(space)!r}, not {self.space!r}", hint=hint)
-        return Geometry(hosts, body_bytes, first_token, self.space)
+        return AreaGeometry(hosts, body_bytes, first_token, self.space)
 
-    def _headers(self, fd: int) -> tuple[Geometry, dict[tuple[int, int], int]]:
-        """(host id, copy) -> sequence of every good header; there is one at least for each host."""
+    def _headers(self, fd: int) -> tuple[AreaGeometry, dict[tuple[int, int], int]]:
+        """Return the geometry, and the sequence of every good header by (host id, copy).
+
+        Each host has at least one.
+        """
         geometry = self._geometry(fd)
         data = self._get(fd, HEAD_AT, BLOCK * (1 + len(COPIES) * geometry.hosts))
         found: dict[tuple[int, int], int] = {}
@@ -295,13 +312,13 @@ class Area:
                 at = geometry.header_at(host_id, copy) - HEAD_AT
                 slot = _SLOT.unpack_from(data, at)
                 expected = (_SLOT_MAGIC, host_id, copy, geometry.first_token)
-                if slot[:4] == expected and _genuine(data[at : at + BLOCK], _SLOT.size):
+                if slot[:4] == expected and _has_valid_digest(data[at : at + BLOCK], _SLOT.size):
                     found[host_id, copy] = slot[4]
             if not any((host_id, copy) in found for copy in COPIES):
-                raise self._damaged(f"neither header of host id {host_id}")
+                raise self._damage_error(f"neither header of host id {host_id}")
         return geometry, found
 
-    def _newest(self, fd: int, geometry: Geometry, found: Mapping[tuple[int, int], int]) -> tuple[bytes, bool]:
+    def _newest_body(self, fd: int, geometry: AreaGeometry, found: Mapping[tuple[int, int], int]) -> tuple[bytes, bool]:
         highest = max(found.values())
         good: dict[tuple[int, int], bytes] = {}
         places = [place for place, sequence in found.items() if sequence == highest]
@@ -314,20 +331,20 @@ class Area:
                     good[host_id, copy] = body
         self._damaged_copies = set(places) - good.keys()
         if not good:
-            raise self._damaged(f"no copy of the records with sequence {highest}")
+            raise self._damage_error(f"no copy of the records with sequence {highest}")
         return next(iter(good.values())), len(good) >= len(COPIES)
 
-    def _damaged(self, what: str) -> StoreUnavailable:
+    def _damage_error(self, problem: str) -> StoreUnavailable:
         hint = f'see docs/sanlock.md, "Damaged records", about {self.device}'
-        return self._trouble(f"is damaged: {what} can be read", hint)
+        return self._error(f"is damaged: {problem} can be read", hint)
 
-    def _trouble(self, what: str, hint: str, kind: type[StoreUnavailable] = StoreUnavailable) -> StoreUnavailable:
-        return kind(f"the record area {self.device} {what}", hint=hint)
+    def _error(self, problem: str, hint: str, kind: type[StoreUnavailable] = StoreUnavailable) -> StoreUnavailable:
+        return kind(f"the record area {self.device} {problem}", hint=hint)
 
     @contextmanager
     def _opened(self, flags: int) -> Iterator[int]:
         try:
-            with self._watched():
+            with self._timed_access():
                 fd = os.open(self.device, flags | os.O_DIRECT | os.O_CLOEXEC)
             try:
                 yield fd
@@ -338,7 +355,7 @@ class Area:
             hint = _HINTS.get(type(error), "look for disk errors in the kernel log")
             if Path(self.device).is_dir() or Path(self.device).is_char_device():
                 reason, hint = "it is not a disk", _HINTS[FileNotFoundError]
-            raise self._trouble(f"cannot be used: {reason}", hint) from None
+            raise self._error(f"cannot be used: {reason}", hint) from None
 
 
 _HINTS: dict[type, str] = {
@@ -358,7 +375,7 @@ def _pread(fd: int, at: int, size: int) -> bytes:
 
 
 def _pwrite(fd: int, at: int, data: bytes) -> None:
-    """Padded to whole blocks, one at least."""
+    """Write the data, padded to whole blocks and to at least one."""
     _write_exactly(fd, at, data.ljust(max(1, -(-len(data) // BLOCK)) * BLOCK, b"\0"))
 
 
@@ -381,11 +398,11 @@ def _digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
-def _sealed(data: bytes) -> bytes:
+def _with_digest(data: bytes) -> bytes:
     return data + _digest(data)
 
 
-def _genuine(data: bytes, size: int) -> bool:
+def _has_valid_digest(data: bytes, size: int) -> bool:
     return data[size : size + _DIGEST] == _digest(data[:size])
 
 

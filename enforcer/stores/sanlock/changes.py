@@ -13,20 +13,21 @@ from typing import Any, Generic, TypeVar
 
 from enforcer.model.disks.volumes import is_change
 from enforcer.model.lease import SET, Claim, Lease
-from enforcer.stores.sanlock.records import Records
-from enforcer.stores.sanlock.snapshot import Moment
+from enforcer.stores.sanlock.records import SanlockRecords
+from enforcer.stores.sanlock.snapshot import SanlockSnapshot
 from enforcer.util.errors import EnforcerError
 
 T = TypeVar("T")
-Work = Callable[[Moment], tuple[T, Records]]  # its answer, and the records that are to be from then on
-MOST_CHANGES = 50  # in one step, because they are judged without a pause while sanlock's lease is held
+# Its answer, and the records that are to be from then on.
+ChangeFunction = Callable[[SanlockSnapshot], tuple[T, SanlockRecords]]
+MAX_CHANGES = 50  # in one step, because they are judged without a pause while sanlock's lease is held
 
 
 @dataclass(eq=False, slots=True)
-class Change(Generic[T]):
+class RecordChange(Generic[T]):
     """One caller's change. It has an answer only once its step has succeeded."""
 
-    work: Work[T]
+    work: ChangeFunction[T]
     end_s: float  # on the loop's clock; no write of it begins later
     luns: frozenset[str] = frozenset()  # it touches only their records; none: it needs a step of its own
     always_writes: bool = False
@@ -47,12 +48,15 @@ def luns_of(claims: Collection[Claim]) -> frozenset[str]:
     return frozenset(() if is_alone else (claim.resource.lun for claim in claims))
 
 
-def companions(first: Change[Any], waiting: Iterable[Change[Any]], now_s: float) -> list[Change[Any]]:
-    """Choose the changes that go along with the first. None overtakes an earlier one about the same LUN."""
-    found: list[Change[Any]] = []
+def batch_with(first: RecordChange[Any], waiting: Iterable[RecordChange[Any]], now_s: float) -> list[RecordChange[Any]]:
+    """Choose the changes that share a step with the first.
+
+    None overtakes an earlier one about the same LUN.
+    """
+    found: list[RecordChange[Any]] = []
     taken = set(first.luns)
     for change in waiting if first.luns else ():
-        if not change.luns or len(found) + 1 == MOST_CHANGES:
+        if not change.luns or len(found) + 1 == MAX_CHANGES:
             break
         if change.end_s > now_s and taken.isdisjoint(change.luns):
             found.append(change)
@@ -60,19 +64,22 @@ def companions(first: Change[Any], waiting: Iterable[Change[Any]], now_s: float)
     return found
 
 
-def numbered(leases: tuple[Lease, ...], now: Moment) -> tuple[Lease, ...]:
+def with_step_position(leases: tuple[Lease, ...], snapshot: SanlockSnapshot) -> tuple[Lease, ...]:
     """Mark the leases of a grant with its place in the step, so that nobody takes two grants for one use."""
-    mark = {SET: str(now.place)} if now.place else {}  # a lease that gets other terms brings the mark of its last step
+    # A lease that gets other terms brings the mark of its last step.
+    mark = {SET: str(snapshot.step_position)} if snapshot.step_position else {}
     return tuple(replace(x, facts={k: v for k, v in x.facts.items() if k != SET} | mark) for x in leases)
 
 
-def judged(changes: Sequence[Change[Any]], now: Moment) -> tuple[dict[Change[Any], object], Records]:
+def apply_changes(
+    changes: Sequence[RecordChange[Any]], snapshot: SanlockSnapshot
+) -> tuple[dict[RecordChange[Any], object], SanlockRecords]:
     """Apply the changes in order. Only the first raises; a later one that fails is left for a step of its own."""
     answers = {}
-    records = now.records
+    records = snapshot.records
     for place, change in enumerate(changes):
         try:
-            answers[change], records = change.work(replace(now, records=records, place=place))
+            answers[change], records = change.work(replace(snapshot, records=records, step_position=place))
         except EnforcerError:
             if not place:
                 raise

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""sanlock's daemon, asked through its socket: join a lock space, see its hosts, hold one lease for a moment.
+"""A client of sanlock's socket: join a lock space, list its hosts, and hold one lease briefly.
 
 The protocol is that of libsanlock (src/sanlock_sock.h, src/client.c and src/sanlock.h of sanlock 3.8, protocol 1): a
 header, then the structures of the call; the result comes back in the header's ``data``. It is spoken here, and not by
@@ -29,7 +29,7 @@ from enforcer.util.errors import StoreUnavailable
 SOCKET: Final = "/run/sanlock/sanlock.sock"
 WATCHDOG_FIRE_S: Final = 60  # DEFAULT_WATCHDOG_FIRE_TIMEOUT, src/sanlock_internal.h
 PATH_BYTES: Final = 1023  # SANLK_PATH_LEN and its terminator
-MOST_REPLY: Final = 1 << 20  # MAX_CLIENT_MSG
+MAX_REPLY: Final = 1 << 20  # MAX_CLIENT_MSG
 
 _HEADER = struct.Struct("<8I")  # struct sm_header
 _MAGIC, _PROTOCOL = 0x04282010, 1
@@ -59,8 +59,8 @@ _MEANINGS = {  # src/sanlock_rv.h
 BUSY: Final = frozenset({-243, -244, -245, -247, -errno.EAGAIN, -errno.EBUSY, -errno.EEXIST})
 
 
-class _Call(IntEnum):
-    """SM_CMD_*"""
+class _SanlockCommand(IntEnum):
+    """The commands of the protocol (SM_CMD_*)."""
 
     REGISTER = 1
     ADD_LOCKSPACE = 2
@@ -76,7 +76,7 @@ class _Call(IntEnum):
 
 
 class HostState(IntEnum):
-    """SANLK_HOST_*: what the daemon makes of a host's renewals."""
+    """The state that the daemon derives from a host's renewals (SANLK_HOST_*)."""
 
     UNKNOWN = 1  # not watched for long enough
     FREE = 2  # it has left
@@ -86,7 +86,7 @@ class HostState(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Space:
+class LockSpace:
     """A lock space at the start of a device, as one host joins it."""
 
     name: str
@@ -96,33 +96,36 @@ class Space:
     sector_bytes: int = 512
 
     def packed(self) -> bytes:
-        """struct sanlk_lockspace. Only what formats tells the sizes; else the daemon takes them from the disk."""
-        return _SPACE.pack(self.name.encode(), self.host_id, 0) + _disk(self.device, 0)
+        """Pack a struct sanlk_lockspace.
 
-    def formatting(self) -> bytes:
-        """The same, for a disk that is to be formatted."""
-        return _SPACE.pack(self.name.encode(), 1, self.sizes) + _disk(self.device, 0)
+        It has no sizes: except when it formats, the daemon takes them from the disk.
+        """
+        return _SPACE.pack(self.name.encode(), self.host_id, 0) + _pack_disk(self.device, 0)
+
+    def packed_for_format(self) -> bytes:
+        """Pack a struct sanlk_lockspace with the sizes, for a disk that is to be formatted."""
+        return _SPACE.pack(self.name.encode(), 1, self.size_flags) + _pack_disk(self.device, 0)
 
     @property
-    def sizes(self) -> int:
-        """Areas of 1 MiB, whatever the sectors."""
+    def size_flags(self) -> int:
+        """The size flags: areas of 1 MiB, and the sector size."""
         return _ALIGN_1M | (_SECTOR_512 if self.sector_bytes == 512 else _SECTOR_4K)
 
     def resource(self, name: str, sizes: int = 0) -> bytes:
-        """struct sanlk_resource on the same disk, without its disks."""
+        """Pack a struct sanlk_resource on the same disk, without its disks."""
         return _RESOURCE.pack(self.name.encode(), name.encode(), 0, 0, 0, 0, sizes, 1)
 
     @property
     def dead_after_s(self) -> int:
-        """How long after its last renewal a host counts as dead (calc_host_dead_seconds)."""
+        """The time after its last renewal at which a host counts as dead (calc_host_dead_seconds)."""
         return 8 * self.io_timeout_s + WATCHDOG_FIRE_S
 
 
-def _place(space: Space) -> tuple[int, str]:
+def _place(space: LockSpace) -> tuple[int, str]:
     return space.host_id, os.path.realpath(space.device)
 
 
-def _disk(path: str, offset: int) -> bytes:
+def _pack_disk(path: str, offset: int) -> bytes:
     return _DISK.pack(os.fsencode(path), offset)
 
 
@@ -136,55 +139,63 @@ class SanlockDaemon:
     def __init__(self, path: str = SOCKET) -> None:
         self.path = path
 
-    async def join(self, space: Space, *, budget_s: float) -> int:
-        """Begin to join, if that has not begun. 0: joined, -EINPROGRESS: under way, else sanlock's reason."""
+    async def join(self, space: LockSpace, *, budget_s: float) -> int:
+        """Start to join, unless that has started.
+
+        0: joined, -EINPROGRESS: under way, else sanlock's reason.
+        """
         joined = await self.membership(space, budget_s=budget_s)
         if joined != -errno.ENOENT:
             return joined
         begun = await self._call(
-            _Call.ADD_LOCKSPACE, space.packed(), flags=_ASYNC, data=space.io_timeout_s, budget_s=budget_s
+            _SanlockCommand.ADD_LOCKSPACE, space.packed(), flags=_ASYNC, data=space.io_timeout_s, budget_s=budget_s
         )
         return -errno.EINPROGRESS if begun == 0 else begun
 
-    async def membership(self, space: Space, *, budget_s: float) -> int:
+    async def membership(self, space: LockSpace, *, budget_s: float) -> int:
         """Ask for this host's state. 0: joined, -EINPROGRESS: it joins or leaves, -ENOENT: none of these.
 
         sanlock compares the names of devices, and the settings may have got another link to the disk since the join.
         """
-        result = await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
+        result = await self._call(_SanlockCommand.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
         for joined in await self.spaces(budget_s=budget_s) if result == -errno.ENOENT else ():
             if joined.name == space.name and _place(joined) == _place(space):
-                return await self._call(_Call.INQ_LOCKSPACE, joined.packed(), budget_s=budget_s)
+                return await self._call(_SanlockCommand.INQ_LOCKSPACE, joined.packed(), budget_s=budget_s)
         return result
 
-    async def join_and_wait(self, space: Space, *, budget_s: float) -> int:
-        """Join, and return 0 or sanlock's reason, which it tells only to who waits. It goes on if the caller ends."""
-        return await self._call(_Call.ADD_LOCKSPACE, space.packed(), data=space.io_timeout_s, budget_s=budget_s)
+    async def join_and_wait(self, space: LockSpace, *, budget_s: float) -> int:
+        """Join, and return 0 or sanlock's reason, which only a waiting caller gets.
+
+        The join goes on if the caller ends.
+        """
+        return await self._call(
+            _SanlockCommand.ADD_LOCKSPACE, space.packed(), data=space.io_timeout_s, budget_s=budget_s
+        )
 
     async def pid(self, *, budget_s: float) -> int:
         async with self._connection(budget_s) as (_, writer):
             peer = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
             return int(struct.unpack("3i", peer)[0])
 
-    async def joined(self, space: Space, *, budget_s: float) -> bool:
-        """Whether this host is in the lock space now."""
+    async def is_joined(self, space: LockSpace, *, budget_s: float) -> bool:
+        """Return True if this host is in the lock space now."""
         return await self.membership(space, budget_s=budget_s) == 0
 
-    async def leave(self, space: Space, *, budget_s: float, wait: bool = True) -> int:
-        """Leave the lock space; what is held in it is given back, and its holders are ended."""
+    async def leave(self, space: LockSpace, *, budget_s: float, wait: bool = True) -> int:
+        """Leave the lock space. Its leases are released, and their holders are killed."""
         flags = 0 if wait else _ASYNC
-        return await self._call(_Call.REM_LOCKSPACE, space.packed(), flags=flags, budget_s=budget_s)
+        return await self._call(_SanlockCommand.REM_LOCKSPACE, space.packed(), flags=flags, budget_s=budget_s)
 
-    async def spaces(self, *, budget_s: float) -> list[Space]:
+    async def spaces(self, *, budget_s: float) -> list[LockSpace]:
         """List the lock spaces at the start of a device that this host is in, joins or leaves."""
         entry = struct.Struct(_SPACE.format + _DISK.format.removeprefix("<"))
         async with self._connection(budget_s) as (reader, writer):
-            writer.write(_message(_Call.GET_LOCKSPACES))
-            result, count, length = await _answer(reader)
+            writer.write(_message(_SanlockCommand.GET_LOCKSPACES))
+            result, count, length = await _read_reply(reader)
             if result < 0 or count * entry.size != length:
-                raise self._trouble(f"does not report its lock spaces: {meaning(result)}")
+                raise self._error(f"does not report its lock spaces: {describe_result(result)}")
             found = entry.iter_unpack(await reader.readexactly(length))
-            return [Space(_text(name), _text(path), host) for name, host, _, path, offset in found if not offset]
+            return [LockSpace(_text(name), _text(path), host) for name, host, _, path, offset in found if not offset]
 
     def may_run(self) -> bool:
         """False if nobody listens. A daemon that has ended leaves its socket behind."""
@@ -192,67 +203,83 @@ class SanlockDaemon:
             probe.setblocking(False)
             return probe.connect_ex(self.path) not in (errno.ENOENT, errno.ECONNREFUSED)
 
-    async def hosts(self, space: Space, *, budget_s: float) -> dict[tuple[int, int], HostState]:
-        """(host id, generation) -> state, of all that were ever seen in it. Empty right after joining."""
+    async def hosts(self, space: LockSpace, *, budget_s: float) -> dict[tuple[int, int], HostState]:
+        """Return the state of every host ever seen in the lock space, by (host id, generation).
+
+        It is empty right after joining.
+        """
         async with self._connection(budget_s) as (reader, writer):
-            writer.write(_message(_Call.GET_HOSTS, _SPACE.pack(space.name.encode(), 0, 0) + _disk("", 0)))
-            result, count, length = await _answer(reader)
+            writer.write(
+                _message(_SanlockCommand.GET_HOSTS, _SPACE.pack(space.name.encode(), 0, 0) + _pack_disk("", 0))
+            )
+            result, count, length = await _read_reply(reader)
             if result == -errno.EAGAIN:
                 return {}
             if result < 0 or count * _HOST.size != length:
-                raise self._trouble(f"does not report the hosts of {space.name}: {meaning(result)}")
+                raise self._error(f"does not report the hosts of {space.name}: {describe_result(result)}")
             found = _HOST.iter_unpack(await reader.readexactly(length))
             return {(number, generation): HostState(flags & 0xF) for number, generation, _, _, flags in found}
 
-    async def renewals(self, space: Space, *, budget_s: float) -> tuple[int, list[tuple[int, float]]]:
-        """Tell the io_timeout, and of this host's last renewals the monotonic time and the seconds of the write.
+    async def renewals(self, space: LockSpace, *, budget_s: float) -> tuple[int, list[tuple[int, float]]]:
+        """Return the io_timeout, and the monotonic time and write seconds of this host's last renewals.
 
         sanlock counts time-outs there too, but keeps old counts when its ring wraps (``save_renewal_history``).
         """
         async with self._connection(budget_s) as (reader, writer):
-            writer.write(_message(_Call.RENEWAL, space.packed()))
-            _, io_timeout_s, _ = await _answer(reader)
+            writer.write(_message(_SanlockCommand.RENEWAL, space.packed()))
+            _, io_timeout_s, _ = await _read_reply(reader)
             history = await reader.read() if io_timeout_s else b""  # without one, it resets the connection
             return io_timeout_s, [(int(at), int(ms) / 1000) for at, ms in _RENEWAL.findall(history)]
 
-    async def format(self, space: Space, resource: str, offset: int, *, budget_s: float) -> None:
+    async def format(self, space: LockSpace, resource: str, offset: int, *, budget_s: float) -> None:
         """Write an empty lock space at 0 and one free lease at ``offset``. Whatever was there is gone."""
         done = await self._call(
-            _Call.WRITE_LOCKSPACE, space.formatting(), flags=_NO_CAW, data2=space.io_timeout_s, budget_s=budget_s
+            _SanlockCommand.WRITE_LOCKSPACE,
+            space.packed_for_format(),
+            flags=_NO_CAW,
+            data2=space.io_timeout_s,
+            budget_s=budget_s,
         )
         if done == 0:
-            body = space.resource(resource, space.sizes) + _disk(space.device, offset)
-            done = await self._call(_Call.WRITE_RESOURCE, body, flags=_NO_CAW, budget_s=budget_s)
+            body = space.resource(resource, space.size_flags) + _pack_disk(space.device, offset)
+            done = await self._call(_SanlockCommand.WRITE_RESOURCE, body, flags=_NO_CAW, budget_s=budget_s)
         if done == -errno.ENODEV:  # its answer for every failed open
             hint = "let the user that sanlock runs as read and write the disk; /var/log/sanlock.log has the reason"
             raise StoreUnavailable(f"sanlock cannot open {space.device}", hint=hint)
         if done:
-            raise self._trouble(f"cannot format {space.device}: {meaning(done)}")
+            raise self._error(f"cannot format {space.device}: {describe_result(done)}")
 
-    async def hold(self, space: Space, resource: str, offset: int, *, budget_s: float) -> SanlockHold | int:
-        """Take the lease if it is free, or say by which of sanlock's results it is not."""
+    async def hold(self, space: LockSpace, resource: str, offset: int, *, budget_s: float) -> SanlockHold | int:
+        """Acquire the lease if it is free; otherwise return sanlock's result code."""
         reader, writer = await self._connect(budget_s)
         kept = False
         try:
             async with asyncio.timeout(budget_s):
-                writer.write(_message(_Call.REGISTER))
-                body = space.resource(resource) + _disk(space.device, offset) + _OPTIONS.pack(b"", 0, 0)
-                writer.write(_message(_Call.ACQUIRE, body, flags=_OWNER_NOWAIT, data=1, data2=0xFFFFFFFF))
-                result, _, _ = await _answer(reader)
+                writer.write(_message(_SanlockCommand.REGISTER))
+                body = space.resource(resource) + _pack_disk(space.device, offset) + _OPTIONS.pack(b"", 0, 0)
+                writer.write(_message(_SanlockCommand.ACQUIRE, body, flags=_OWNER_NOWAIT, data=1, data2=0xFFFFFFFF))
+                result, _, _ = await _read_reply(reader)
             kept = result == 0
             return SanlockHold(reader, writer, space.resource(resource)) if kept else result
         except (TimeoutError, OSError, EOFError) as error:
-            raise self._silent(error, budget_s) from None
+            raise self._connection_error(error, budget_s) from None
         finally:
             if not kept:
                 writer.close()
 
     async def _call(
-        self, call: _Call, body: bytes = b"", *, flags: int = 0, data: int = 0, data2: int = 0, budget_s: float
+        self,
+        call: _SanlockCommand,
+        body: bytes = b"",
+        *,
+        flags: int = 0,
+        data: int = 0,
+        data2: int = 0,
+        budget_s: float,
     ) -> int:
         async with self._connection(budget_s) as (reader, writer):
             writer.write(_message(call, body, flags=flags, data=data, data2=data2))
-            return (await _answer(reader))[0]
+            return (await _read_reply(reader))[0]
 
     @contextlib.asynccontextmanager
     async def _connection(self, budget_s: float) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
@@ -261,7 +288,7 @@ class SanlockDaemon:
             async with asyncio.timeout(budget_s):
                 yield reader, writer
         except (TimeoutError, OSError, EOFError) as error:
-            raise self._silent(error, budget_s) from None
+            raise self._connection_error(error, budget_s) from None
         finally:
             writer.close()
 
@@ -270,53 +297,58 @@ class SanlockDaemon:
             async with asyncio.timeout(budget_s):
                 return await asyncio.open_unix_connection(self.path)
         except (TimeoutError, OSError) as error:
-            raise self._silent(error, budget_s) from None
+            raise self._connection_error(error, budget_s) from None
 
-    def _silent(self, error: Exception, budget_s: float) -> StoreUnavailable:
+    def _connection_error(self, error: Exception, budget_s: float) -> StoreUnavailable:
         if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
-            return self._trouble("is not running")
+            return self._error("is not running")
         if isinstance(error, TimeoutError):
-            return self._trouble(f"did not answer within {budget_s:.1f} s")
-        return self._trouble(f"broke off: {error}")
+            return self._error(f"did not answer within {budget_s:.1f} s")
+        return self._error(f"broke off: {error}")
 
-    def _trouble(self, what: str) -> StoreUnavailable:
-        return StoreUnavailable(f"sanlock ({self.path}) {what}", hint="systemctl status sanlock; sanlock client status")
+    def _error(self, problem: str) -> StoreUnavailable:
+        return StoreUnavailable(
+            f"sanlock ({self.path}) {problem}", hint="systemctl status sanlock; sanlock client status"
+        )
 
 
 class SanlockHold:
-    """The lease, held until it is given back or the connection ends."""
+    """A lease of sanlock, held until it is released or the connection ends."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, resource: bytes) -> None:
         self._reader, self._writer, self._resource = reader, writer, resource
 
-    async def give_back(self, *, budget_s: float) -> None:
-        """Never raises: a connection that ends gives back as well."""
+    async def release(self, *, budget_s: float) -> None:
+        """Release the lease. It never raises, because closing the connection releases it too."""
         with contextlib.suppress(TimeoutError, OSError, EOFError, StoreUnavailable):
             async with asyncio.timeout(budget_s):
-                self._writer.write(_message(_Call.RELEASE, self._resource, data=1, data2=0xFFFFFFFF))
-                await _answer(self._reader)
+                self._writer.write(_message(_SanlockCommand.RELEASE, self._resource, data=1, data2=0xFFFFFFFF))
+                await _read_reply(self._reader)
         self.drop()
 
     def drop(self) -> None:
-        """Give back without waiting."""
+        """Release the lease without waiting."""
         self._writer.close()
 
 
-def meaning(result: int) -> str:
-    """What a result of sanlock says, for people."""
+def describe_result(result: int) -> str:
+    """Describe a result code of sanlock, for people."""
     if result in _MEANINGS:
         return _MEANINGS[result]
     return os.strerror(-result) if -200 < result < 0 else f"result {result}"
 
 
-def _message(call: _Call, body: bytes = b"", *, flags: int = 0, data: int = 0, data2: int = 0) -> bytes:
+def _message(call: _SanlockCommand, body: bytes = b"", *, flags: int = 0, data: int = 0, data2: int = 0) -> bytes:
     return _HEADER.pack(_MAGIC, _PROTOCOL, call, flags, _HEADER.size + len(body), 0, data, data2) + body
 
 
-async def _answer(reader: asyncio.StreamReader) -> tuple[int, int, int]:
-    """(result, data2, bytes that follow). Raises OSError for what is no answer of sanlock's."""
+async def _read_reply(reader: asyncio.StreamReader) -> tuple[int, int, int]:
+    """Read a reply's header: (result, data2, bytes that follow).
+
+    Raises OSError if it is not a reply of sanlock.
+    """
     magic, _, _, _, length, _, data, data2 = _HEADER.unpack(await reader.readexactly(_HEADER.size))
-    if magic != _MAGIC or not _HEADER.size <= length <= MOST_REPLY + _HEADER.size:
+    if magic != _MAGIC or not _HEADER.size <= length <= MAX_REPLY + _HEADER.size:
         raise OSError(errno.EPROTO, "an answer that is none of sanlock's")
     result = data - (1 << 32) if data >= 1 << 31 else data
     return result, data2, length - _HEADER.size

@@ -17,10 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from typing import TypeVar
 
-from enforcer.stores.attendance import Attendance
-from enforcer.stores.sanlock.area import Area, Image
-from enforcer.stores.sanlock.client import Space
-from enforcer.stores.sanlock.standstill import STILL_TIMEOUTS, Standstill
+from enforcer.stores.attendance import ContactTracker
+from enforcer.stores.sanlock.area import AreaImage, RecordArea
+from enforcer.stores.sanlock.client import LockSpace
+from enforcer.stores.sanlock.standstill import STILL_TIMEOUTS, StandstillDetector
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
@@ -28,24 +28,27 @@ _T = TypeVar("_T")
 _LATE_TIMEOUTS = 3  # two between renewals, and one for a try that has timed out
 
 
-class Disk:
-    """One access at a time, in a thread that may hang."""
+class LeaseDisk:
+    """The disk of the leases, with one access at a time in a thread that may hang."""
 
-    def __init__(self, space: Space) -> None:
-        self._watch_s = STILL_TIMEOUTS * space.io_timeout_s
+    def __init__(self, space: LockSpace) -> None:
+        self._steady_after_s = STILL_TIMEOUTS * space.io_timeout_s
         self._renews_since_s = -math.inf
-        self.attendance = Attendance(self._watch_s)
-        self.area = Area(space.device, space.name, self.watched)
+        self.contact = ContactTracker(self._steady_after_s)
+        self.area = RecordArea(space.device, space.name, self.timed_access)
         self._slow_ns = space.io_timeout_s * 1_000_000_000
-        self._standstill = Standstill(space.host_id, space.io_timeout_s)
+        self._standstill = StandstillDetector(space.host_id, space.io_timeout_s)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
 
     @property
-    def has_watched(self) -> bool:
-        return self.attendance.watched and time.monotonic() >= self._renews_since_s + self._watch_s
+    def has_steady_contact(self) -> bool:
+        return self.contact.is_steady and time.monotonic() >= self._renews_since_s + self._steady_after_s
 
     def note_renewals(self, io_timeout_s: int, renewals: list[tuple[int, float]]) -> None:
-        """Count a late renewal of this host. A host that only reads has no other sign that writes have stalled."""
+        """Record a late renewal of this host.
+
+        A host that only reads has no other sign that writes have stalled.
+        """
         for (before_s, _), (then_s, write_s) in pairwise([*renewals, (int(time.monotonic()), 0.0)]):
             if then_s - before_s > _LATE_TIMEOUTS * io_timeout_s or write_s > io_timeout_s:
                 self._renews_since_s = then_s + write_s + 1  # sanlock rounds its times down
@@ -56,14 +59,17 @@ class Disk:
     async def run(self, job: Callable[[], _T]) -> _T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, job)
 
-    def read(self) -> tuple[Image, frozenset[int]]:
-        """Read the area, and tell which hosts have stopped renewing. Only a job of :meth:`run` calls it."""
+    def read(self) -> tuple[AreaImage, frozenset[int]]:
+        """Read the area, and return it with the hosts that have stopped renewing.
+
+        Only a job of :meth:`run` calls it.
+        """
         began_ns = boot_ns()
         image = self.area.read()
-        self.attendance.read(age_ns=boot_ns() - began_ns)
-        return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
+        self.contact.record_read(age_ns=boot_ns() - began_ns)
+        return image, self._standstill.record_read(image.deltas, began_ns, boot_ns())
 
-    def read_if_quiet(self) -> tuple[Image, frozenset[int]] | None:
+    def read_if_quiet(self) -> tuple[AreaImage, frozenset[int]] | None:
         """Read without the lease. None if a host may have written meanwhile, which can look like damage too."""
         before = self.area.leader()
         try:
@@ -75,14 +81,14 @@ class Disk:
         return found if not before.held and self.area.leader() == before else None
 
     @contextlib.contextmanager
-    def watched(self, timeouts: int = 1) -> Iterator[None]:
+    def timed_access(self, timeouts: int = 1) -> Iterator[None]:
         """Count an access as a stall if it fails, or takes more than so many io_timeouts."""
         began_ns = boot_ns()
         try:
             yield
         except OSError:
-            self.attendance.missed()
+            self.contact.record_failure()
             raise
         finally:
             if boot_ns() - began_ns > timeouts * self._slow_ns:
-                self.attendance.missed()
+                self.contact.record_failure()

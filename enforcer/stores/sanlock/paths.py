@@ -14,20 +14,20 @@ from pathlib import Path
 _CLAIMED = {b"E:DM_MULTIPATH_DEVICE_PATH=1", b"E:DM_MULTIPATH_DEVICE_PATH=2"}  # 2: it waits for a second path
 
 
-class Paths:
+class MultipathLookup:
     """The block devices below ``root``. Nothing here opens one, or raises."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def single(self, device: str) -> str:
+    def claimed_path(self, device: str) -> str:
         """Name the path to which a device's name leads, if multipath claims that path; else ""."""
         name = Path(os.path.realpath(device)).name
         return name if self._is_claimed(self._disk(name)) else ""
 
     def opened_by(self, pid: int, device: str) -> str:
         """Name a claimed path of the device's LUN that this process has open, or ""."""
-        paths = self._lowest(self._disk(Path(os.path.realpath(device)).name))
+        paths = self._bottom_disks(self._disk(Path(os.path.realpath(device)).name))
         with contextlib.suppress(OSError):
             for descriptor in (self._root / f"proc/{pid}/fd").iterdir():
                 with contextlib.suppress(OSError):
@@ -40,8 +40,8 @@ class Paths:
         place = Path(os.path.realpath(self._root / "sys/class/block" / name))
         return place.parent if _content(place / "partition") else place
 
-    def _lowest(self, disk: Path) -> set[Path]:
-        return {low for slave in _names(disk / "slaves") for low in self._lowest(self._disk(slave))} or {disk}
+    def _bottom_disks(self, disk: Path) -> set[Path]:
+        return {low for slave in _names(disk / "slaves") for low in self._bottom_disks(self._disk(slave))} or {disk}
 
     def _is_claimed(self, disk: Path) -> bool:
         number = _content(disk / "dev").decode().strip()

@@ -5,7 +5,7 @@ One step of a node reads the whole, judges, and writes the whole or nothing; so 
 document of another version, or one that does not fit, is StoreUnavailable as a whole: to skip a record would be to
 take a resource from a holder that we do not understand. Only what a node has published may be unreadable by itself.
 
-An older version drops unknown keys when it writes, but keeps every entry of ``turns``. So the rosters are written
+An older version drops unknown keys when it writes, but keeps every entry of ``last_grants``. So the rosters are written
 there, under names that no LUN can have.
 """
 
@@ -21,13 +21,13 @@ from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Guarantee, Holder, Lease
-from enforcer.model.reservations.roster import Member
+from enforcer.model.reservations.roster import RosterMember
 from enforcer.stores import rosters, terms
-from enforcer.stores.decoded import Decoded
+from enforcer.stores.decoded import DecodeCache
 from enforcer.util.errors import StoreUnavailable
 
 VERSION = 1
-MOST_CLEANS = 300  # they share a megabyte with the leases
+MAX_CLEAN_RELEASES = 300  # they share a megabyte with the leases
 _ROSTER = "roster/"
 _ORDER = attrgetter("resource.lun", "resource.path", "holder.node")
 
@@ -44,33 +44,33 @@ class NodeEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
+class _DecodedRecords:
     """The records of the document that was read."""
 
-    leases: Decoded[Lease] = field(default_factory=Decoded)
-    cleans: Decoded[Any] = field(default_factory=Decoded)  # CleanRelease, or None for a damaged one
-    rosters: Decoded[tuple[Member, ...]] = field(default_factory=Decoded)
+    leases: DecodeCache[Lease] = field(default_factory=DecodeCache)
+    cleans: DecodeCache[Any] = field(default_factory=DecodeCache)  # CleanRelease, or None for a damaged one
+    rosters: DecodeCache[tuple[RosterMember, ...]] = field(default_factory=DecodeCache)
 
 
 @dataclass(frozen=True, slots=True)
-class Records:
-    """Everything that the nodes of one cluster have told each other."""
+class SanlockRecords:
+    """All records that the nodes of one cluster share."""
 
     leases: tuple[Lease, ...] = ()
     nodes: Mapping[str, NodeEntry] = field(default_factory=dict)
-    turns: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # LUN -> node and token of the last grant
+    last_grants: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # LUN -> node and token of the last grant
     fenced: Mapping[tuple[str, str], tuple[str, str]] = field(default_factory=dict)  # (node, boot id) -> by whom, when
     # The oldest first. An older version drops them whenever it writes, so none outlives its grants.
-    cleans: tuple[CleanRelease, ...] = ()
-    rosters: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)  # by LUN; none is empty
-    _read: _Read = field(default_factory=_Read, compare=False, repr=False)
+    clean_releases: tuple[CleanRelease, ...] = ()
+    rosters: Mapping[str, tuple[RosterMember, ...]] = field(default_factory=dict)  # by LUN; none is empty
+    _decoded: _DecodedRecords = field(default_factory=_DecodedRecords, compare=False, repr=False)
 
     def dump(self) -> bytes:
-        """The document."""
-        leases = self._read.leases.encoded(_written_lease, sorted(self.leases, key=_ORDER))
+        """Encode the records as the JSON document."""
+        leases = self._decoded.leases.encoded(_encode_lease, sorted(self.leases, key=_ORDER))
         nodes = [
             {
-                "holder": _holder(entry.holder),
+                "holder": _encode_holder(entry.holder),
                 "host_id": entry.host_id,
                 "policy": entry.policy,
                 "luns": list(entry.luns),
@@ -78,35 +78,42 @@ class Records:
             }
             for _, entry in sorted(self.nodes.items())
         ]
-        turns = {lun: list(turn) for lun, turn in self.turns.items()}
-        texts = self._read.rosters.encoded(lambda members: json.dumps(rosters.written(members)), self.rosters.values())
-        turns |= {_ROSTER + lun: [text, 0] for lun, text in zip(self.rosters, texts, strict=True)}
+        last_grants = {lun: list(grant) for lun, grant in self.last_grants.items()}
+        texts = self._decoded.rosters.encoded(
+            lambda members: json.dumps(rosters.encode_members(members)), self.rosters.values()
+        )
+        last_grants |= {_ROSTER + lun: [text, 0] for lun, text in zip(self.rosters, texts, strict=True)}
         fenced = [[*boot, *fact] for boot, fact in sorted(self.fenced.items())]
-        body = {"v": VERSION, "leases": leases, "nodes": nodes, "turns": turns, "fenced": fenced}
-        if self.cleans:
-            body["cleans"] = self._read.cleans.encoded(CleanRelease.written, self.cleans[-MOST_CLEANS:])
+        body = {"v": VERSION, "leases": leases, "nodes": nodes, "turns": last_grants, "fenced": fenced}
+        if self.clean_releases:
+            body["cleans"] = self._decoded.cleans.encoded(
+                CleanRelease.as_json, self.clean_releases[-MAX_CLEAN_RELEASES:]
+            )
         return json.dumps(body, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
-def load(document: bytes, before: Records | None = None) -> Records:
-    """Raises StoreUnavailable for a document that this version did not write. An earlier read only saves work."""
-    known = before._read if before else _Read()
+def load(document: bytes, before: SanlockRecords | None = None) -> SanlockRecords:
+    """Decode the document.
+
+    Raises StoreUnavailable for one that this version did not write. An earlier read only saves work.
+    """
+    known = before._decoded if before else _DecodedRecords()
     try:
         body: dict[str, Any] = json.loads(document)
         if body["v"] != VERSION:
             raise ValueError(f"version {body['v']}")
-        entries = [_entry(raw) for raw in body["nodes"]]
-        turns = {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()}
-        hidden = {name: text for name, (text, _) in turns.items() if name.startswith(_ROSTER)}
-        read = _Read(
-            known.leases.next(lambda raw: terms.out_of_facts(_lease(raw)), zip(body["leases"])),
-            known.cleans.next(clean_release.read, zip(body.get("cleans", ()))),
-            known.rosters.next(lambda text: rosters.read(json.loads(text)), zip(hidden.values())),
+        entries = [_read_node_entry(raw) for raw in body["nodes"]]
+        last_grants = {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()}
+        hidden = {name: text for name, (text, _) in last_grants.items() if name.startswith(_ROSTER)}
+        read = _DecodedRecords(
+            known.leases.decode_next(lambda raw: terms.terms_from_facts(_read_lease(raw)), zip(body["leases"])),
+            known.cleans.decode_next(clean_release.read, zip(body.get("cleans", ()))),
+            known.rosters.decode_next(lambda text: rosters.decode_members(json.loads(text)), zip(hidden.values())),
         )
-        return Records(
+        return SanlockRecords(
             tuple(read.leases.values),
             {entry.holder.node: entry for entry in entries},
-            {lun: turn for lun, turn in turns.items() if lun not in hidden},
+            {lun: grant for lun, grant in last_grants.items() if lun not in hidden},
             {(str(node), str(boot)): (str(by), str(at)) for node, boot, by, at in body["fenced"]},
             tuple(filter(None, read.cleans.values)),
             {name.removeprefix(_ROSTER): members for name, members in zip(hidden, read.rosters.values, strict=True)},
@@ -117,7 +124,7 @@ def load(document: bytes, before: Records | None = None) -> Records:
         raise StoreUnavailable(what, hint="were they written by another version of enforcer?") from None
 
 
-def _holder(holder: Holder) -> list[str]:
+def _encode_holder(holder: Holder) -> list[str]:
     return [holder.node, holder.boot_id, holder.session]
 
 
@@ -126,19 +133,19 @@ def _read_holder(raw: Any) -> Holder:
     return Holder(str(node), str(boot_id), str(session), after=())  # a node removes the leases that it has proof for
 
 
-def _written_lease(lease: Lease) -> dict[str, object]:
+def _encode_lease(lease: Lease) -> dict[str, object]:
     return {
         "resource": str(lease.resource),
         "mode": lease.mode.value,
-        "holder": _holder(lease.holder),
+        "holder": _encode_holder(lease.holder),
         "token": lease.token,
         "since": lease.since,
         "guarantee": lease.guarantee.value,
-        "facts": terms.among_facts(lease),
+        "facts": terms.facts_with_terms(lease),
     }
 
 
-def _lease(raw: Any) -> Lease:
+def _read_lease(raw: Any) -> Lease:
     return Lease(
         ResourceId.parse(raw["resource"]),
         Mode(raw["mode"]),
@@ -150,7 +157,7 @@ def _lease(raw: Any) -> Lease:
     )
 
 
-def _entry(raw: Any) -> NodeEntry:
+def _read_node_entry(raw: Any) -> NodeEntry:
     holder = _read_holder(raw["holder"])
     policy, luns = raw.get("policy"), raw.get("luns")
     if isinstance(policy, str) and isinstance(luns, list) and {*map(type, luns)} <= {str}:

@@ -8,57 +8,69 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 from enforcer.model.lease import Holder
-from enforcer.model.reservations.roster import Member, Roster
+from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores.claims import without
-from enforcer.stores.rosters import CALL_S, changed_leases, not_over
-from enforcer.stores.sanlock.changes import Work
-from enforcer.stores.sanlock.records import Records
-from enforcer.stores.sanlock.snapshot import Moment
+from enforcer.stores.rosters import CALL_S, changed_leases, without_ended_boots
+from enforcer.stores.sanlock.changes import ChangeFunction
+from enforcer.stores.sanlock.records import SanlockRecords
+from enforcer.stores.sanlock.snapshot import SanlockSnapshot
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 
-Look = Callable[[float], Awaitable[Moment]]
-Step = Callable[[Work[Roster], float, frozenset[str]], Awaitable[Roster]]
+ReadSnapshot = Callable[[float], Awaitable[SanlockSnapshot]]
+RunStep = Callable[[ChangeFunction[Roster], float, frozenset[str]], Awaitable[Roster]]
 
 
 class SanlockRosters:
-    """See Rosters. ``look`` reads all records and ``step`` changes those of some LUNs, each within so many seconds."""
+    """The RosterStore on the shared disk.
 
-    def __init__(self, me: Holder, look: Look, step: Step) -> None:
-        self._me, self._look, self._step = me, look, step
+    ``read`` reads all records and ``step`` changes those of some LUNs, each within so many seconds.
+    """
 
-    async def all(self) -> Mapping[str, tuple[Member, ...]]:
-        now = await self._looked()
-        found = {lun: not_over(members, now.witness, self._me) for lun, members in now.records.rosters.items()}
+    def __init__(self, me: Holder, read: ReadSnapshot, step: RunStep) -> None:
+        self._me, self._read, self._step = me, read, step
+
+    async def read_all(self) -> Mapping[str, tuple[RosterMember, ...]]:
+        snapshot = await self._read_snapshot()
+        found = {
+            lun: without_ended_boots(members, snapshot.liveness, self._me)
+            for lun, members in snapshot.records.rosters.items()
+        }
         return {lun: members for lun, members in found.items() if members}
 
     async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
-        """Look first: a step is slow, and a host that dies in one stops all others for more than a minute."""
+        """Change a roster, but take a step only if a read shows that something changes.
 
-        def work(now: Moment) -> tuple[Roster, Records]:
-            before = Roster(not_over(now.records.rosters.get(lun, ()), now.witness, self._me), now.held(lun))
+        A step is slow, and a host that dies in one stops all others for more than a minute.
+        """
+
+        def work(snapshot: SanlockSnapshot) -> tuple[Roster, SanlockRecords]:
+            before = Roster(
+                without_ended_boots(snapshot.records.rosters.get(lun, ()), snapshot.liveness, self._me),
+                snapshot.held(lun),
+            )
             after = change(before)
-            return after, _with(now.records, lun, before, after)
+            return after, _with_roster(snapshot.records, lun, before, after)
 
         clock = asyncio.get_running_loop().time
         end = clock() + CALL_S
-        now = await self._looked()
-        roster, records = work(now)
-        if records == now.records:
+        snapshot = await self._read_snapshot()
+        roster, records = work(snapshot)
+        if records == snapshot.records:
             return roster
         try:
             return await self._step(work, max(0.0, end - clock()), frozenset({lun}))
         except LeaseLost as fenced:
             raise StoreUnavailable(str(fenced), hint=fenced.hint) from None
 
-    async def _looked(self) -> Moment:
+    async def _read_snapshot(self) -> SanlockSnapshot:
         try:
-            return await self._look(CALL_S)
+            return await self._read(CALL_S)
         except LeaseLost as fenced:  # a look becomes a step while others write
             raise StoreUnavailable(str(fenced), hint=fenced.hint) from None
 
 
-def _with(records: Records, lun: str, before: Roster, after: Roster) -> Records:
-    """The records with a changed roster."""
+def _with_roster(records: SanlockRecords, lun: str, before: Roster, after: Roster) -> SanlockRecords:
+    """Return the records with a changed roster."""
     removed, rewritten = changed_leases(before, after)
     new = {(lease.resource, lease.holder): lease for lease in rewritten}
     leases = without(records.leases, removed)

@@ -40,19 +40,19 @@ def caught_up_leader(lease: bytes, sector_bytes: int) -> bytes | None:
         if bid > max(newest, lver + 1) and checksum == crc32c(lease[at : at + _BALLOT.size - 4], _SEED):
             newest = bid
     (version,) = struct.unpack_from("<I", leader, _VERSION_AT)
-    if not newest or version != _PAXOS_VERSION or _sealed(leader) != leader:
+    if not newest or version != _PAXOS_VERSION or _with_checksum(leader) != leader:
         return None
     struct.pack_into("<Q", leader, _LVER_AT, newest)
     struct.pack_into("<Q", leader, _TIMESTAMP_AT, 0)
-    return _sealed(leader)
+    return _with_checksum(leader)
 
 
 def _in_old_version(sector: bytes) -> bytes:
     magic, version = struct.unpack_from("<II", sector)
     old = _OLD_VERSIONS.get(magic, version)
-    return sector if old == version else _sealed(struct.pack("<II", magic, old) + sector[8:])
+    return sector if old == version else _with_checksum(struct.pack("<II", magic, old) + sector[8:])
 
 
-def _sealed(leader: bytes | bytearray) -> bytes:
+def _with_checksum(leader: bytes | bytearray) -> bytes:
     head = bytes(leader[:_CHECKSUM_AT])
     return head + struct.pack("<I", crc32c(head, _SEED)) + leader[_CHECKSUM_AT + 4 :]

@@ -14,13 +14,13 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mounts import Mount
 from enforcer.storage.sysfs import Unreadable
 from enforcer.umount.users import managers, namespaces, sockets, stack
-from enforcer.umount.users.kernel_uses import KernelUse, KernelUses, Kind
+from enforcer.umount.users.kernel_uses import KernelUse, KernelUseKind, KernelUses
 from enforcer.umount.users.lookup import read
-from enforcer.umount.users.managers import Need
+from enforcer.umount.users.managers import ConfiguredNeed
 from enforcer.umount.users.owners import Owner, owner
-from enforcer.umount.users.processes import Found, Process, Scan, Wanted
-from enforcer.umount.users.subject import Mounts, Spread, Subject, spread
-from enforcer.umount.users.unnamed import Unnamed
+from enforcer.umount.users.processes import ProcessScanner, ProcessScanResult, ProcessUse, ScanTarget
+from enforcer.umount.users.subject import ExpandedSubject, NamespaceMounts, UseSubject, expand
+from enforcer.umount.users.unnamed import UnnamedUses
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import from_bytes
 from enforcer.util.plural import counted
@@ -41,10 +41,10 @@ class MountPoint:
 
 @dataclass(frozen=True, slots=True)
 class OwnerUse:
-    """What the processes of one owner use."""
+    """The processes of one owner that use the subject."""
 
     owner: Owner
-    processes: tuple[Process, ...]
+    processes: tuple[ProcessUse, ...]
 
     def count(self, what: str) -> int:
         """The sum of one field of the processes."""
@@ -52,19 +52,22 @@ class OwnerUse:
 
 
 @dataclass(slots=True)
-class Answer:
-    """What was found. ``unseen`` says where we could not look."""
+class UseReport:
+    """All uses that were found.
 
-    subject: Subject
+    ``unseen`` names what could not be scanned.
+    """
+
+    subject: UseSubject
     mounts: list[MountPoint] = field(default_factory=list)
     below: list[MountPoint] = field(default_factory=list)  # mounted on a directory of it
     stacked: list[MountPoint] = field(default_factory=list)  # on a loop device whose file lies on it, and the like
     owners: list[OwnerUse] = field(default_factory=list)
     kernel: list[KernelUse] = field(default_factory=list)
-    needs: list[Need] = field(default_factory=list)
+    needs: list[ConfiguredNeed] = field(default_factory=list)
     unnamed: list[str] = field(default_factory=list)
     unseen: list[str] = field(default_factory=list)
-    may_not_look: bool = False  # root would see more
+    needs_root: bool = False  # root would see more
 
 
 def pids_of(proc: Path) -> tuple[int, ...]:
@@ -74,26 +77,28 @@ def pids_of(proc: Path) -> tuple[int, ...]:
 
 
 def find_uses(
-    subject: Subject, mounts: Mounts, pids: Sequence[int], root: Path, *, ask_managers: bool = True
-) -> Answer:
-    """Look at mounts, processes and the kernel's own uses. Raises nothing: what cannot be seen is said.
+    subject: UseSubject, mounts: NamespaceMounts, pids: Sequence[int], root: Path, *, ask_managers: bool = True
+) -> UseReport:
+    """Scan mounts, processes and the kernel's own uses.
+
+    Raises nothing: what cannot be scanned is listed in ``unseen``.
 
     A caller that asks systemd and Pacemaker itself turns ``ask_managers`` off.
     """
-    answer = Answer(subject)
-    all_of_it = spread(subject, mounts, root)
+    answer = UseReport(subject)
+    all_of_it = expand(subject, mounts, root)
     proc = root / "proc"
     bound = sockets.bound_on(all_of_it.filesystems, proc, pids)
     if bound.failed:
         answer.unseen.append(f"sockets that are bound to a name there: {bound.failed}")
-    found = Scan(_wanted(all_of_it, mounts, frozenset(bound.inodes)), proc).look(pids)
+    found = ProcessScanner(_wanted(all_of_it, mounts, frozenset(bound.inodes)), proc).scan(pids)
     answer.owners = by_owner(found.using)
-    _mounts(answer, all_of_it, mounts, proc)
+    _add_mounts(answer, all_of_it, mounts, proc)
     uses = KernelUses(all_of_it, mounts, root)
     of_nfs = (uses.nfs_exports, uses.nfs_clients, uses.nfs_locks)
-    for look in (uses.devices, uses.swap, uses.overlays, *of_nfs, uses.scsi_targets, uses.nvme_targets):
+    for scan in (uses.devices, uses.swap, uses.overlays, *of_nfs, uses.scsi_targets, uses.nvme_targets):
         try:
-            answer.kernel += [use for use in look() if use.dev not in subject.devices]
+            answer.kernel += [use for use in scan() if use.dev not in subject.devices]
         except Unreadable as error:
             answer.unseen.append(str(error))
     if ask_managers:
@@ -104,29 +109,31 @@ def find_uses(
                 answer.needs += needs
             except EnforcerError as error:
                 answer.unseen.append(str(error))
-    answer.unnamed = list(Unnamed(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
-    _unseen(answer, found, mounts)
+    answer.unnamed = list(UnnamedUses(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
+    _add_unseen(answer, found, mounts)
     return answer
 
 
-def openers(dev: DevNum, mounts: Mounts, pids: Sequence[int], root: Path) -> tuple[list[OwnerUse], list[KernelUse]]:
+def openers(
+    dev: DevNum, mounts: NamespaceMounts, pids: Sequence[int], root: Path
+) -> tuple[list[OwnerUse], list[KernelUse]]:
     """Find who has a device itself open, besides the filesystem and the maps on it."""
-    itself = Spread(frozenset(), frozenset({dev}))
+    itself = ExpandedSubject(frozenset(), frozenset({dev}))
     uses, kernel = KernelUses(itself, mounts, root), list[KernelUse]()
-    for look in (uses.swap, uses.scsi_targets, uses.nvme_targets):
+    for scan in (uses.swap, uses.scsi_targets, uses.nvme_targets):
         with contextlib.suppress(Unreadable):
-            kernel += look()
-    loops = (loop for loop in stack.loops(root, mounts.answers_at_once) if loop.device == dev)
-    kernel += (KernelUse(Kind.LOOP, loop.name, from_bytes(loop.file), loop.dev) for loop in loops)
-    found = Scan(_wanted(itself, mounts, frozenset()), root / "proc").look(pids)
+            kernel += scan()
+    loops = (loop for loop in stack.loops(root, mounts.is_local) if loop.device == dev)
+    kernel += (KernelUse(KernelUseKind.LOOP, loop.name, from_bytes(loop.file), loop.dev) for loop in loops)
+    found = ProcessScanner(_wanted(itself, mounts, frozenset()), root / "proc").scan(pids)
     return by_owner(each for each in found.using if each.devices), kernel
 
 
-def _wanted(spread: Spread, mounts: Mounts, bound: frozenset[bytes]) -> Wanted:
+def _wanted(spread: ExpandedSubject, mounts: NamespaceMounts, bound: frozenset[bytes]) -> ScanTarget:
     def ids(some: Iterable[Mount]) -> frozenset[bytes]:
         return frozenset(str(mount.id).encode() for mount in some)
 
-    return Wanted(
+    return ScanTarget(
         ids(mount for mount in mounts.all if mount.dev in spread.filesystems),
         ids(mounts.all),
         spread.filesystems | spread.devices,  # a filesystem that is in no table has the number of its device
@@ -136,19 +143,19 @@ def _wanted(spread: Spread, mounts: Mounts, bound: frozenset[bytes]) -> Wanted:
     )
 
 
-def by_owner(using: Iterable[Process]) -> list[OwnerUse]:
-    """Who writes comes first, then who has most processes."""
-    groups: dict[Owner, list[Process]] = {}
+def by_owner(using: Iterable[ProcessUse]) -> list[OwnerUse]:
+    """Group processes by owner: the writers first, then those with the most processes."""
+    groups: dict[Owner, list[ProcessUse]] = {}
     for process in using:
         groups.setdefault(owner(process.cgroup, process.comm), []).append(process)
     found = [OwnerUse(each, tuple(processes)) for each, processes in groups.items()]
     return sorted(found, key=lambda use: (-use.count("writing"), -len(use.processes), use.owner))
 
 
-def _mounts(answer: Answer, spread: Spread, mounts: Mounts, proc: Path) -> None:
+def _add_mounts(answer: UseReport, spread: ExpandedSubject, mounts: NamespaceMounts, proc: Path) -> None:
     itself = answer.subject.filesystems or spread.filesystems
     for namespace in mounts.namespaces:
-        within = "" if namespace is mounts.namespaces[0] else _whose(proc, namespace.pid)
+        within = "" if namespace is mounts.namespaces[0] else _describe_owner(proc, namespace.pid)
         ids = {mount.id for mount in namespace.mounts if mount.dev in itself}
         for mount in namespace.mounts:
             place = MountPoint(mount.shown_target, mount.fstype, from_bytes(mount.source), mount.dev, within)
@@ -160,15 +167,15 @@ def _mounts(answer: Answer, spread: Spread, mounts: Mounts, proc: Path) -> None:
                 answer.below.append(place)
 
 
-def _whose(proc: Path, pid: int) -> str:
+def _describe_owner(proc: Path, pid: int) -> str:
     try:
         return str(owner(read(f"{proc}/{pid}/cgroup"), read(f"{proc}/{pid}/comm").removesuffix(b"\n")))
     except OSError:
         return f"process {pid}"
 
 
-def _unseen(answer: Answer, found: Found, mounts: Mounts) -> None:
-    answer.may_not_look = found.hidden > 0
+def _add_unseen(answer: UseReport, found: ProcessScanResult, mounts: NamespaceMounts) -> None:
+    answer.needs_root = found.hidden > 0
     if found.hidden:
         hidden = counted(found.hidden, "process belongs", "processes belong")
         answer.unseen.append(f"{hidden} to others: only root may inspect them")

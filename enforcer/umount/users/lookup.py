@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Where a path leads, out of the kernel's memory alone.
+"""Resolves paths from the kernel's cache alone.
 
 ``openat2`` with RESOLVE_CACHED (Linux 5.12, fs/namei.c) walks only through names that are in the cache. It fails with
 EAGAIN where a disk or a server would have to be asked. With O_PATH the file itself is not opened either: no filesystem
@@ -33,17 +33,17 @@ _MNT_ID = b"mnt_id:\t"  # fs/proc/fd.c
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """Where a path leads."""
+class PathTarget:
+    """The mount and the block device that a path leads to."""
 
     mount: int  # id, as in mountinfo
     device: DevNum | None  # that it stands for, if it is a block node
 
 
-def look_up(path: bytes) -> Place:
+def look_up(path: bytes) -> PathTarget:
     """Follow a path, links too. Raises BlockingIOError if a disk or a server would have to be asked, or OSError."""
     with _opened(path) as fd:
-        return Place(mount_of(fd), number_of(cached_stat(fd)))
+        return PathTarget(mount_of(fd), number_of(cached_stat(fd)))
 
 
 def real_path(path: bytes) -> bytes:
@@ -52,7 +52,7 @@ def real_path(path: bytes) -> bytes:
         return os.fsencode(Path(f"/proc/self/fd/{fd}").readlink())
 
 
-def ask_disk(path: bytes, within_s: float) -> Place:
+def look_up_on_disk(path: bytes, within_s: float) -> PathTarget:
     """Follow a path, and let a disk be read for it. Raises BlockingIOError if it does not answer in time, or OSError.
 
     A process of its own does it. One that waits for a disk cannot be ended, but we can leave it behind.
@@ -61,7 +61,7 @@ def ask_disk(path: bytes, within_s: float) -> Place:
     child = os.fork()
     if not child:
         try:
-            os.write(theirs, _asked(path))
+            os.write(theirs, _look_up_in_child(path))
         finally:
             os._exit(0)
     os.close(theirs)
@@ -69,17 +69,17 @@ def ask_disk(path: bytes, within_s: float) -> Place:
         if not select.select([answer], [], [], within_s)[0]:
             os.kill(child, signal.SIGKILL)
             raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), os.fsdecode(path))
-        said = os.read(answer, _PLACE.size)
+        data = os.read(answer, _PLACE.size)
         os.waitpid(child, os.WNOHANG)  # its end may take longer: it closes whatever we have open
     finally:
         os.close(answer)
-    error, mount, major, minor = _PLACE.unpack(said)
+    error, mount, major, minor = _PLACE.unpack(data)
     if error:
         raise OSError(error, os.strerror(error), os.fsdecode(path))
-    return Place(mount, DevNum(major, minor) if major else None)
+    return PathTarget(mount, DevNum(major, minor) if major else None)
 
 
-def _asked(path: bytes) -> bytes:
+def _look_up_in_child(path: bytes) -> bytes:
     try:
         fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
         device = number_of(cached_stat(fd)) or DevNum(0, 0)
@@ -99,15 +99,18 @@ def mount_id(fdinfo: bytes) -> bytes:
     return fdinfo[at + len(_MNT_ID) : fdinfo.index(b"\n", at)] if at >= 0 else b"-1"
 
 
-def read(path: str, moved: Callable[[], None] | None = None) -> bytes:
-    """A file of /proc. ``moved`` is called after each piece. Raises OSError."""
+def read(path: str, on_progress: Callable[[], None] | None = None) -> bytes:
+    """Read a file of /proc.
+
+    ``on_progress`` is called after each piece. Raises OSError.
+    """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         pieces = []
         while more := os.read(fd, 1 << 14):  # a small buffer: memory for a large one is mapped for each read
             pieces.append(more)
-            if moved is not None:
-                moved()
+            if on_progress is not None:
+                on_progress()
         return b"".join(pieces)
     finally:
         os.close(fd)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Who needs the filesystem by its configuration, whether it has a file open now or not: units and cluster resources.
+"""Finds the units and cluster resources whose configuration needs a filesystem.
+
+They need not have a file open now.
 
 Their managers are asked only if they run, and not for long.
 """
@@ -15,20 +17,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.linux.processes.run import TimeoutExpired, run
-from enforcer.linux.systemd import Systemd
+from enforcer.linux.systemd import SystemdBus
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.identity.names import lvm_names
 from enforcer.storage.sysfs import Unreadable, device_dir, read_text
 from enforcer.umount.users.lookup import read
-from enforcer.umount.users.subject import Mounts, Spread, devices_of
+from enforcer.umount.users.subject import ExpandedSubject, NamespaceMounts, devices_of
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal, from_bytes
 
 if TYPE_CHECKING:
-    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
-WITHIN_S = 2.0
-_PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
+TIMEOUT_S = 2.0
+_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 #: Without mounts: the list fails for one whose path is not UTF-8, and any user may make that by FUSE.
 UNIT_TYPES = ("*.service", "*.socket", "*.timer", "*.path", "*.target", "*.scope", "*.slice")
 #: As ``comm`` has them. On a remote node, the second one passes questions on to the cluster.
@@ -37,29 +39,35 @@ CIB_SERVERS = frozenset({b"pacemaker-based", b"pacemaker-remot", b"pacemaker_rem
 Ask = Callable[[tuple[str, ...]], bytes]
 
 
-class Manager(StrEnum):
-    """Who knows of the need; the words of ``--json``."""
+class ManagerKind(StrEnum):
+    """The manager that knows of a need.
+
+    The values appear in ``--json``.
+    """
 
     SYSTEMD = "systemd"
     PACEMAKER = "pacemaker"
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class ConfiguredNeed:
     """A unit that is active, or a configured resource. The name is escaped."""
 
-    manager: Manager
+    manager: ManagerKind
     name: str
 
     def __str__(self) -> str:
-        if self.manager is Manager.SYSTEMD:
+        if self.manager is ManagerKind.SYSTEMD:
             return f"{self.name} needs it mounted (RequiresMountsFor)"
         return f"cluster resource {self.name} manages it (Pacemaker)"
 
 
-def output(words: tuple[str, ...], within_s: float = WITHIN_S, **variables: str) -> bytes:
-    """What a program prints, with these in its environment. Raises EnforcerError if it fails or takes too long."""
-    environment = {"PATH": _PLACES, "LC_ALL": "C", **variables}
+def output(words: tuple[str, ...], within_s: float = TIMEOUT_S, **variables: str) -> bytes:
+    """Run a program with these variables in its environment, and return its output.
+
+    Raises EnforcerError if it fails or takes too long.
+    """
+    environment = {"PATH": _PATH, "LC_ALL": "C", **variables}
     try:
         done = run(words, within_s, env=environment)
     except TimeoutExpired:
@@ -81,15 +89,15 @@ def programs(proc: Path, pids: Iterable[int]) -> frozenset[bytes]:
 
 
 def has_systemd(root: Path) -> bool:
-    """Tell whether systemd runs, as sd_booted(3) does."""
+    """Return True if systemd runs, as sd_booted(3) does."""
     return (root / "run/systemd/system").is_dir()
 
 
 @contextlib.contextmanager
-def systemd(root: Path, within_s: float) -> Iterator[Systemd]:
+def systemd(root: Path, within_s: float) -> Iterator[SystemdBus]:
     """Connect to systemd. Raises EnforcerError, also for a question that fails."""
     try:
-        with contextlib.closing(Systemd(within_s, root)) as connected:
+        with contextlib.closing(SystemdBus(within_s, root)) as connected:
             yield connected
     except TimeoutError:
         raise EnforcerError(f"systemd does not answer within {within_s:g} s") from None
@@ -97,26 +105,30 @@ def systemd(root: Path, within_s: float) -> Iterator[Systemd]:
         raise EnforcerError(f"systemd cannot be asked: {for_terminal(error.strerror or str(error))}") from None
 
 
-def active_units(spread: Spread, mounts: Mounts, root: Path, within_s: float = WITHIN_S) -> Iterator[Need]:
+def active_units(
+    spread: ExpandedSubject, mounts: NamespaceMounts, root: Path, within_s: float = TIMEOUT_S
+) -> Iterator[ConfiguredNeed]:
     """Yield the active units whose RequiresMountsFor leads to the filesystem. Raises EnforcerError."""
     if not has_systemd(root):
         return
     with systemd(root, within_s) as asked:
-        required = {name: asked.get(name, "RequiresMountsFor") or () for name in asked.active(UNIT_TYPES)}
+        required = {name: asked.get(name, "RequiresMountsFor") or () for name in asked.active_units(UNIT_TYPES)}
     yield from _needing(spread, mounts, required)
 
 
-def _needing(spread: Spread, mounts: Mounts, required: Mapping[str, Iterable[str]]) -> Iterator[Need]:
+def _needing(
+    spread: ExpandedSubject, mounts: NamespaceMounts, required: Mapping[str, Iterable[str]]
+) -> Iterator[ConfiguredNeed]:
     for name, paths in required.items():
-        if any(path.startswith("/") and mounts.where(os.fsencode(path))[0] in spread.filesystems for path in paths):
-            yield Need(Manager.SYSTEMD, for_terminal(name))
+        if any(path.startswith("/") and mounts.locate(os.fsencode(path))[0] in spread.filesystems for path in paths):
+            yield ConfiguredNeed(ManagerKind.SYSTEMD, for_terminal(name))
 
 
-def configured(ask: Ask) -> tuple[Managed, ...]:
+def configured(ask: Ask) -> tuple[ManagedResource, ...]:
     """Read the resources of the Pacemaker that runs here. Raises EnforcerError."""
     from enforcer.cluster.pacemaker.pacemaker import CONFIGURATION
     from enforcer.cluster.pacemaker.pacemaker_configuration import read_configuration
-    from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable as NoConfiguration
+    from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput as NoConfiguration
 
     try:
         return read_configuration(ask(CONFIGURATION)).managed
@@ -125,25 +137,25 @@ def configured(ask: Ask) -> tuple[Managed, ...]:
 
 
 def resources(
-    spread: Spread, mounts: Mounts, programs: Iterable[bytes], root: Path, ask: Ask = output
-) -> Iterator[Need]:
+    spread: ExpandedSubject, mounts: NamespaceMounts, programs: Iterable[bytes], root: Path, ask: Ask = output
+) -> Iterator[ConfiguredNeed]:
     """Resources whose devices hold the filesystem. ``programs``: names of those that run. Raises EnforcerError."""
     if CIB_SERVERS.isdisjoint(programs):
         return
     managed = configured(ask)
-    devices = _holding(spread, mounts, root)
+    devices = _backing_devices(spread, mounts, root)
     volumes = {volume for dev in devices if (volume := _volume(root, dev))}
     for resource in managed:
-        named = any(mounts.where(path.encode("utf-8", "surrogateescape"))[1] in devices for path in resource.devices)
+        named = any(mounts.locate(path.encode("utf-8", "surrogateescape"))[1] in devices for path in resource.devices)
         if resource.volumes:
             named |= any(f"{group}/{volume}" in resource.volumes for group, volume in volumes)
         else:
             named |= any(group in resource.volume_groups for group, _ in volumes)
         if named:
-            yield Need(Manager.PACEMAKER, from_bytes(resource.id.encode("utf-8", "surrogateescape")))
+            yield ConfiguredNeed(ManagerKind.PACEMAKER, from_bytes(resource.id.encode("utf-8", "surrogateescape")))
 
 
-def _holding(spread: Spread, mounts: Mounts, root: Path) -> frozenset[DevNum]:
+def _backing_devices(spread: ExpandedSubject, mounts: NamespaceMounts, root: Path) -> frozenset[DevNum]:
     """The devices of the subject, and those that its filesystems lie on."""
     found = set(spread.devices)
     for mount in mounts.all:

@@ -10,9 +10,9 @@ from pathlib import Path
 from enforcer.model.disks.resource import DevNum
 from enforcer.umount.users.answer import by_owner, pids_of
 from enforcer.umount.users.namespaces import read_all
-from enforcer.umount.users.owners import Kind, Owner
-from enforcer.umount.users.processes import Scan, Wanted
-from enforcer.umount.users.subject import Mounts
+from enforcer.umount.users.owners import Owner, OwnerKind
+from enforcer.umount.users.processes import ProcessScanner, ScanTarget
+from enforcer.umount.users.subject import NamespaceMounts
 
 
 def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owner]]:
@@ -21,16 +21,19 @@ def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owne
     All mount points of one filesystem have the same users.
     """
     pids = pids_of(proc)
-    mounts = Mounts(read_all(proc, pids))
+    mounts = NamespaceMounts(read_all(proc, pids))
     ids: dict[DevNum, set[bytes]] = {}
     for mount in mounts.all:
         ids.setdefault(mount.dev, set()).add(str(mount.id).encode())
     known = frozenset[bytes]().union(*ids.values())
 
     def among(devices: Sequence[DevNum], pids: Iterable[int]) -> dict[DevNum, list[Owner]]:
-        """A scan does not tell which filesystem a process uses, so each half is scanned among the users of both."""
-        wanted = Wanted(frozenset(each for dev in devices for each in ids[dev]), known, frozenset(devices))
-        using = Scan(wanted, proc).look(pids).using
+        """Find the owners of each filesystem by bisection.
+
+        A scan does not show which filesystem a process uses, so each half is scanned among the users of both.
+        """
+        wanted = ScanTarget(frozenset(each for dev in devices for each in ids[dev]), known, frozenset(devices))
+        using = ProcessScanner(wanted, proc).scan(pids).using
         if len(devices) == 1 or not using:
             return {dev: [use.owner for use in by_owner(using)] for dev in devices}
         users, half = [process.pid for process in using], len(devices) // 2
@@ -44,7 +47,7 @@ def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owne
 def starters(owner: Owner) -> tuple[str, ...]:
     """Name the services that may start an owner at boot."""
     return {
-        Kind.UNIT: (owner.name,) if owner.name.endswith(".service") else (),
-        Kind.CONTAINER: ("docker.service", "podman-restart.service", "lxc.service", "pve-guests.service"),
-        Kind.VIRTUAL_MACHINE: ("libvirtd.service", "virtqemud.service", "pve-guests.service"),
+        OwnerKind.UNIT: (owner.name,) if owner.name.endswith(".service") else (),
+        OwnerKind.CONTAINER: ("docker.service", "podman-restart.service", "lxc.service", "pve-guests.service"),
+        OwnerKind.VIRTUAL_MACHINE: ("libvirtd.service", "virtqemud.service", "pve-guests.service"),
     }.get(owner.kind, ())

@@ -16,7 +16,7 @@ _NAMESPACE = re.compile(rb"mnt:\[[0-9]+\]")
 
 
 @dataclass(frozen=True, slots=True)
-class Namespace:
+class MountNamespace:
     """One mount namespace, as a process sees it that lives there."""
 
     name: str  # "mnt:[4026531841]"
@@ -24,21 +24,27 @@ class Namespace:
     mounts: tuple[Mount, ...]
 
 
-def read_all(proc: Path, pids: Iterable[int]) -> tuple[Namespace, ...]:
-    """Our own namespace first, then all others in which a process lives. What we may not see is left out."""
-    found: dict[str, Namespace] = {}
+def read_all(proc: Path, pids: Iterable[int]) -> tuple[MountNamespace, ...]:
+    """Read our own namespace first, then all others in which a process lives.
+
+    Those that we may not see are left out.
+    """
+    found: dict[str, MountNamespace] = {}
     for process in ("self", *map(str, pids)):
         try:
             name = str((proc / process / "ns/mnt").readlink())
         except OSError:
             continue
         if name not in found and (table := mounts.read(proc / process / "mountinfo")):
-            found[name] = Namespace(name, 0 if process == "self" else int(process), table)
+            found[name] = MountNamespace(name, 0 if process == "self" else int(process), table)
     return tuple(found.values())
 
 
-def without_processes(namespaces: Iterable[Namespace]) -> tuple[Mount, ...]:
-    """Mounts that keep a namespace alive in which no process lives (``unshare --mount=FILE``): nobody sees into it."""
+def without_processes(namespaces: Iterable[MountNamespace]) -> tuple[Mount, ...]:
+    """List the mounts that keep a namespace without processes alive (``unshare --mount=FILE``).
+
+    Nobody can see into such a namespace.
+    """
     namespaces = tuple(namespaces)
     names = {os.fsencode(each.name) for each in namespaces}
     kept = {

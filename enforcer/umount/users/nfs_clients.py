@@ -30,7 +30,7 @@ _WORDS = {b"lock": "locked", b"deleg": "delegated", b"layout": "with a pNFS layo
 
 
 @dataclass(frozen=True, slots=True)
-class Client:
+class NfsClient:
     """A client of NFSv4, and what it has. All texts are escaped."""
 
     number: str  # its directory in /proc/fs/nfsd/clients
@@ -40,18 +40,18 @@ class Client:
 
     @property
     def expire_command(self) -> str:
-        """Ends all that the client has, on every filesystem."""
+        """The command that ends all that the client has, on every filesystem."""
         return f"echo expire >{_NFSD}/clients/{self.number}/ctl"
 
 
-def clients(root: Path) -> Iterator[Client]:
+def clients(root: Path) -> Iterator[NfsClient]:
     """List those that hold a file. Raises Unreadable, as for everybody but root."""
     place = root / _NFSD.lstrip("/") / "clients"
     for number in filter(str.isdigit, children(place)):
-        if files := parse_states(_whole(f"{place}/{number}/states")):
-            info = _whole(f"{place}/{number}/info")
+        if files := parse_states(_read_all(f"{place}/{number}/states")):
+            info = _read_all(f"{place}/{number}/info")
             address = _field(info, b"address").rpartition(":")[0].strip("[]")
-            yield Client(number, address or f"number {number}", _field(info, b"name"), files)
+            yield NfsClient(number, address or f"number {number}", _field(info, b"name"), files)
 
 
 def parse_states(states: bytes) -> Counter[tuple[DevNum, str]]:
@@ -67,13 +67,13 @@ def parse_states(states: bytes) -> Counter[tuple[DevNum, str]]:
 
 def locks_of_lockd(root: Path) -> Counter[DevNum]:
     """Count the locks of NFSv3 clients by filesystem, also those that are waited for. Raises Unreadable."""
-    locks = _LOCK.findall(_whole(f"{root}/proc/locks"))
+    locks = _LOCK.findall(_read_all(f"{root}/proc/locks"))
     lockd = {pid for pid in {pid for pid, _, _ in locks} if _is_lockd(root / "proc" / pid.decode())}
     return Counter(_filesystem(major, minor) for pid, major, minor in locks if pid in lockd)
 
 
 def unlock_command(mount_point: bytes) -> str:
-    """Ends what all clients have on one filesystem (write_unlock_fs in fs/nfsd/nfsctl.c).
+    """Return the command that ends all clients' uses of a filesystem (write_unlock_fs, fs/nfsd/nfsctl.c).
 
     The kernel reads the path up to a blank, and knows octal escapes (qword_get in net/sunrpc/cache.c).
     """
@@ -83,8 +83,8 @@ def unlock_command(mount_point: bytes) -> str:
 
 
 def _is_lockd(process: Path) -> bool:
-    """A thread of the kernel has no command line."""
-    return read_bytes(process / "comm") == b"lockd\n" and not _whole(f"{process}/cmdline")
+    """Return True for the kernel's lockd thread, which has no command line."""
+    return read_bytes(process / "comm") == b"lockd\n" and not _read_all(f"{process}/cmdline")
 
 
 def _filesystem(major: bytes, minor: bytes) -> DevNum:
@@ -97,7 +97,7 @@ def _field(info: bytes, key: bytes) -> str:
     return for_terminal(found[1].decode("ascii", "surrogateescape"), _NAME_LIMIT) if found else ""
 
 
-def _whole(path: str) -> bytes:
+def _read_all(path: str) -> bytes:
     """Read a list of any length. It is empty if its client or process has just gone. Raises Unreadable."""
     try:
         return read(path)

@@ -21,19 +21,23 @@ from pathlib import Path
 
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.nodes import filesystem_of, number_of
 from enforcer.umount.users.lookup import mount_id, read
 
 _FLAGS = b"flags:\t"
 _INODE = b"ino:\t"  # since Linux 5.14
-_AT_ONCE = 64  # processes that one thread looks at
-_WITHIN_S = 1.0  # without progress: a process that waits for a dead server may hold the lock of its own memory map
+_BATCH_SIZE = 64  # processes that one thread looks at
+# Without progress: a process that waits for a dead server may hold the lock of its own memory map.
+_STALL_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
-    """What a process may use, to be found. Ids of mounts are bytes, as fdinfo has them."""
+class ScanTarget:
+    """The mounts, devices and sockets whose users a scan finds.
+
+    Ids of mounts are bytes, as fdinfo has them.
+    """
 
     mounts: frozenset[bytes]
     known: frozenset[bytes]  # all that are in a table
@@ -44,8 +48,8 @@ class Wanted:
 
 
 @dataclass(slots=True)
-class Process:
-    """What one process uses."""
+class ProcessUse:
+    """The uses of one process."""
 
     pid: int
     reading: int = 0  # open files that are not open for writing
@@ -74,18 +78,18 @@ class Process:
 
 
 @dataclass(slots=True)
-class Found:
-    """What a look at all processes brought."""
+class ProcessScanResult:
+    """The result of a scan of processes."""
 
-    using: list[Process] = field(default_factory=list)
+    using: list[ProcessUse] = field(default_factory=list)
     hidden: int = 0  # processes that we may not look at
     late: int = 0  # those that did not answer in time
 
 
-class Scan:
-    """One look at many processes."""
+class ProcessScanner:
+    """Scans many processes for the uses of one target."""
 
-    def __init__(self, wanted: Wanted, proc: Path = Path("/proc")) -> None:
+    def __init__(self, wanted: ScanTarget, proc: Path = Path("/proc")) -> None:
         self._wanted, self._proc = wanted, str(proc)
         numbers = [f"{dev.major:02x}:{dev.minor:02x}" for dev in sorted(wanted.filesystems)]
         self._numbers = tuple(number.encode() for number in numbers)
@@ -94,33 +98,39 @@ class Scan:
             rf"^[0-9a-f]+-[0-9a-f]+ .{{4}} [0-9a-f]+ (?:{'|'.join(numbers)}) +([0-9]+)".encode(), re.M
         )
         self._unlisted: dict[bytes, DevNum | None] = {}  # mounts in no table, and their filesystems
-        self._in_time = InTime(_WITHIN_S)
+        self._in_time = TimedCalls(_STALL_TIMEOUT_S)
 
-    def look(self, pids: Iterable[int]) -> Found:
-        """Raises nothing: processes that end are left out."""
-        found, pids = Found(), tuple(pids)
-        for start in range(0, len(pids), _AT_ONCE):
-            some = pids[start : start + _AT_ONCE]
+    def scan(self, pids: Iterable[int]) -> ProcessScanResult:
+        """Scan these processes.
+
+        Raises nothing: processes that end are left out.
+        """
+        found, pids = ProcessScanResult(), tuple(pids)
+        for start in range(0, len(pids), _BATCH_SIZE):
+            some = pids[start : start + _BATCH_SIZE]
             try:
-                self._while_it_moves(some).add_to(found)
+                self._scan_with_timeout(some).add_to(found)
             except TimeoutError:
                 for pid in some:
                     try:
-                        self._while_it_moves((pid,)).add_to(found)
+                        self._scan_with_timeout((pid,)).add_to(found)
                     except TimeoutError:
                         found.late += 1
         return found
 
-    def _while_it_moves(self, pids: tuple[int, ...]) -> _Part:
-        """Raises TimeoutError. A process with many files takes long, but does not hang."""
-        part = _Part([], 0)
-        return self._in_time.ask(object(), partial(self._several, pids, part), lambda: part.moved_s)
+    def _scan_with_timeout(self, pids: tuple[int, ...]) -> _ScanBatch:
+        """Scan a batch, and raise TimeoutError if that stalls.
 
-    def _several(self, pids: Iterable[int], part: _Part) -> _Part:
+        A process with many files takes long, but does not hang.
+        """
+        part = _ScanBatch([], 0)
+        return self._in_time.call(object(), partial(self._scan_batch, pids, part), lambda: part.progress_s)
+
+    def _scan_batch(self, pids: Iterable[int], part: _ScanBatch) -> _ScanBatch:
         for pid in pids:
-            part.moved()
+            part.note_progress()
             try:
-                process = self._process(pid, part)
+                process = self._scan_process(pid, part)
             except PermissionError:
                 part.hidden += 1
             except OSError:
@@ -130,27 +140,27 @@ class Scan:
                     part.using.append(process)
         return part
 
-    def _process(self, pid: int, part: _Part) -> Process:
-        process, base = Process(pid), f"{self._proc}/{pid}"
+    def _scan_process(self, pid: int, part: _ScanBatch) -> ProcessUse:
+        process, base = ProcessUse(pid), f"{self._proc}/{pid}"
         for name in os.listdir(f"{base}/fdinfo"):  # noqa: PTH208, for a thousand processes it counts
-            part.moved()
+            part.note_progress()
             try:
-                self._descriptor(process, f"{base}/fd/{name}", read(f"{base}/fdinfo/{name}"))
+                self._count_descriptor(process, f"{base}/fd/{name}", read(f"{base}/fdinfo/{name}"))
             except (FileNotFoundError, ValueError):
                 continue  # closed meanwhile
-        process.directory = self._lies_there(f"{base}/cwd")
-        process.root = self._lies_there(f"{base}/root")
-        process.program = self._lies_there(f"{base}/exe")
-        maps = read(f"{base}/maps", part.moved)
+        process.directory = self._is_on_target(f"{base}/cwd")
+        process.root = self._is_on_target(f"{base}/root")
+        process.program = self._is_on_target(f"{base}/exe")
+        maps = read(f"{base}/maps", part.note_progress)
         if any(number in maps for number in self._numbers):  # a quick look first: most processes map nothing of it
             process.mapped = len(set(self._mapped.findall(maps)))
         if process.uses:
             process.cgroup, process.comm = read(f"{base}/cgroup"), read(f"{base}/comm").removesuffix(b"\n")
         return process
 
-    def _descriptor(self, process: Process, link: str, fdinfo: bytes) -> None:
+    def _count_descriptor(self, process: ProcessUse, link: str, fdinfo: bytes) -> None:
         mount, wanted = mount_id(fdinfo), self._wanted
-        if mount in wanted.mounts or (mount not in wanted.known and self._filesystem(mount, link)):
+        if mount in wanted.mounts or (mount not in wanted.known and self._is_unlisted_target(mount, link)):
             if int(_value(fdinfo, _FLAGS), 8) & os.O_ACCMODE == os.O_RDONLY:
                 process.reading += 1
             else:
@@ -160,18 +170,20 @@ class Scan:
         elif wanted.devices and mount in wanted.nodes_on and number_of(cached_stat(Path(link))) in wanted.devices:
             process.devices += 1
 
-    def _lies_there(self, link: str) -> bool:
+    def _is_on_target(self, link: str) -> bool:
         try:
             fd = os.open(link, os.O_PATH | os.O_CLOEXEC)
         except FileNotFoundError:
             return False  # a kernel thread has no program
         try:
             mount = mount_id(read(f"/proc/self/fdinfo/{fd}"))
-            return mount in self._wanted.mounts or (mount not in self._wanted.known and self._filesystem(mount, link))
+            return mount in self._wanted.mounts or (
+                mount not in self._wanted.known and self._is_unlisted_target(mount, link)
+            )
         finally:
             os.close(fd)
 
-    def _filesystem(self, mount: bytes, link: str) -> bool:
+    def _is_unlisted_target(self, mount: bytes, link: str) -> bool:
         """True if a mount that is in no table belongs to a wanted filesystem. One file of each such mount is asked."""
         if mount not in self._unlisted:
             self._unlisted[mount] = filesystem_of(cached_stat(Path(link)))
@@ -179,15 +191,15 @@ class Scan:
 
 
 @dataclass(slots=True)
-class _Part:
-    using: list[Process]
+class _ScanBatch:
+    using: list[ProcessUse]
     hidden: int
-    moved_s: float = 0.0  # when its thread began the last step
+    progress_s: float = 0.0  # when its thread began the last step
 
-    def moved(self) -> None:
-        self.moved_s = time.monotonic()
+    def note_progress(self) -> None:
+        self.progress_s = time.monotonic()
 
-    def add_to(self, found: Found) -> None:
+    def add_to(self, found: ProcessScanResult) -> None:
         found.using += self.using
         found.hidden += self.hidden
 

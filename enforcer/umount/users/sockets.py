@@ -30,16 +30,19 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(slots=True)
-class Bound:
-    """What was found. ``failed``: why some of the sockets may be missing, or ""."""
+class BoundSockets:
+    """The bound sockets that were found.
+
+    ``failed`` is why some of them may be missing, or "".
+    """
 
     inodes: set[bytes] = field(default_factory=set)  # as fdinfo has them
     failed: str = ""
 
 
-def bound_on(filesystems: Collection[DevNum], proc: Path, pids: Iterable[int]) -> Bound:
-    """Ask in every network namespace that we may enter."""
-    found = Bound()
+def bound_on(filesystems: Collection[DevNum], proc: Path, pids: Iterable[int]) -> BoundSockets:
+    """Find the sockets on these filesystems, in every network namespace that we may enter."""
+    found = BoundSockets()
     seen: set[str] = set()
     for process in ("self", *map(str, pids)):
         place = proc / process / "ns/net"
@@ -50,21 +53,24 @@ def bound_on(filesystems: Collection[DevNum], proc: Path, pids: Iterable[int]) -
         if name not in seen:
             seen.add(name)
             thread = threading.Thread(
-                target=_ask_there, args=(None if process == "self" else place, filesystems, found)
+                target=_query_namespace, args=(None if process == "self" else place, filesystems, found)
             )
             thread.start()
             thread.join()
     return found
 
 
-def _ask_there(namespace: Path | None, filesystems: Collection[DevNum], found: Bound) -> None:
-    """Runs in a thread of its own, which ends in the namespace that it enters."""
+def _query_namespace(namespace: Path | None, filesystems: Collection[DevNum], found: BoundSockets) -> None:
+    """Query one network namespace.
+
+    It runs in a thread of its own, which ends in the namespace that it enters.
+    """
     try:
         if namespace is not None:
             with namespace.open("rb") as file:
                 if _libc.setns(file.fileno(), _CLONE_NEWNET):
                     return
-        found.inodes.update(str(inode).encode() for inode, dev in _bound() if dev in filesystems)
+        found.inodes.update(str(inode).encode() for inode, dev in _list_bound() if dev in filesystems)
     except FileNotFoundError as error:
         if namespace is None:  # another one has just ended
             found.failed = error.strerror or str(error)
@@ -72,7 +78,7 @@ def _ask_there(namespace: Path | None, filesystems: Collection[DevNum], found: B
         found.failed = error.strerror or str(error)
 
 
-def _bound() -> Iterator[tuple[int, DevNum]]:
+def _list_bound() -> Iterator[tuple[int, DevNum]]:
     """Inode of each bound socket of this network namespace, and the filesystem that has its name. Raises OSError."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as kernel:
         kernel.settimeout(1.0)
@@ -87,11 +93,11 @@ def _bound() -> Iterator[tuple[int, DevNum]]:
                     raise OSError(number, os.strerror(number))
                 if kind == _DONE or length < _HEADER.size:
                     return
-                yield from _place(data[_HEADER.size : length])
+                yield from _parse_message(data[_HEADER.size : length])
                 data = data[(length + 3) & ~3 :]
 
 
-def _place(message: bytes) -> Iterator[tuple[int, DevNum]]:
+def _parse_message(message: bytes) -> Iterator[tuple[int, DevNum]]:
     inode = _ANSWER.unpack_from(message)[4]
     at = _ANSWER.size
     while at + 4 <= len(message):

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.sysfs import Unreadable, children, device_dir, linked_devices, read_bytes, read_dev, read_text
 from enforcer.util.escape import for_terminal
 
 _LOOP_INFO = struct.Struct("=QQQ")  # lo_device, lo_inode, lo_rdevice: include/uapi/linux/loop.h
 _LOOP_INFO_BYTES = 232
-_WITHIN_S = 1.0
+_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Loop:
+class LoopDevice:
     """A loop device that is set up."""
 
     name: str
@@ -32,7 +32,7 @@ class Loop:
 
 
 def device_name(root: Path, dev: DevNum) -> str:
-    """``dm-0 (vg-lv)``, ``sdb1``, or the number if the kernel has no such device."""
+    """Return a name such as ``dm-0 (vg-lv)`` or ``sdb1``, or the number if there is no such device."""
     try:
         directory = device_dir(root, dev)
         map_name = read_text(directory / "dm/name") if directory else None
@@ -49,7 +49,7 @@ def above(root: Path, dev: DevNum) -> Iterator[DevNum]:
         directory = device_dir(root, dev)
         if directory is None:
             return
-        yield from (number for _, number in linked_devices(directory / "holders", some=True))
+        yield from (number for _, number in linked_devices(directory / "holders", allow_gone=True))
         for name in children(directory):
             if name.startswith(directory.name) and (directory / name / "partition").exists():
                 number = read_dev(directory / name)
@@ -57,13 +57,13 @@ def above(root: Path, dev: DevNum) -> Iterator[DevNum]:
                     yield number
 
 
-def loops(root: Path, may_ask: Callable[[bytes], bool]) -> tuple[Loop, ...]:
+def loops(root: Path, may_ask: Callable[[bytes], bool]) -> tuple[LoopDevice, ...]:
     """All loop devices that are set up.
 
     The driver asks the file's filesystem before it answers (loop_get_status in drivers/block/loop.c). ``may_ask`` says
     of the file's path whether that is safe. Even then the answer is not waited for long.
     """
-    found, in_time = [], InTime(_WITHIN_S)
+    found, in_time = [], TimedCalls(_TIMEOUT_S)
     for name in _names(root / "sys/block"):
         try:
             file = (read_bytes(root / "sys/block" / name / "loop/backing_file") or b"").removesuffix(b"\n")
@@ -77,13 +77,13 @@ def loops(root: Path, may_ask: Callable[[bytes], bool]) -> tuple[Loop, ...]:
             with contextlib.suppress(OSError, TimeoutError):
                 # mypy cannot infer a lambda that has a default argument
                 # mypy infers no type for a lambda with a default
-                filesystem, device = in_time.ask(dev, lambda dev=dev: _backing(root, dev))  # type: ignore[misc]  # a lambda
-        found.append(Loop(name, dev, file, filesystem, device))
+                filesystem, device = in_time.call(dev, lambda dev=dev: _backing(root, dev))  # type: ignore[misc]  # a lambda
+        found.append(LoopDevice(name, dev, file, filesystem, device))
     return tuple(found)
 
 
 def closure(start: Collection[DevNum], step: Callable[[DevNum], Iterator[DevNum]]) -> frozenset[DevNum]:
-    """``start``, and all that is reached from it."""
+    """Return ``start``, and all that is reached from it."""
     found, todo = set(start), list(start)
     while todo:
         for dev in step(todo.pop()):

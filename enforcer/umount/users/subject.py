@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the question is about: a filesystem or a device, and all that stands on it."""
+"""The subject of a search for uses: a filesystem or a device, and all that is stacked on it."""
 
 from __future__ import annotations
 
@@ -9,46 +9,52 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.mounts import Mount, block_devices, covering
+from enforcer.storage.mounts import Mount, block_devices, mount_containing
 from enforcer.storage.sysfs import Unreadable
 from enforcer.umount.users import stack
-from enforcer.umount.users.lookup import Place, ask_disk, look_up
-from enforcer.umount.users.namespaces import Namespace
+from enforcer.umount.users.lookup import PathTarget, look_up, look_up_on_disk
+from enforcer.umount.users.namespaces import MountNamespace
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import from_bytes
 
 #: Filesystems without a block device that never ask anybody.
 _IN_MEMORY = frozenset({"devtmpfs", "hugetlbfs", "ramfs", "rootfs", "tmpfs"})
-_WITHIN_S = 1.0
+_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
-    """``filesystems`` are named by the device numbers of their superblocks."""
+class UseSubject:
+    """The filesystems or devices whose uses are searched.
+
+    ``filesystems`` are named by the device numbers of their superblocks.
+    """
 
     filesystems: frozenset[DevNum]
     devices: frozenset[DevNum] = frozenset()
     as_typed: str = ""  # the path, if links in it could not be followed
 
 
-class Mounts:
+class NamespaceMounts:
     """The mounts of all namespaces, and where a path lies. The first namespace is our own."""
 
-    def __init__(self, namespaces: tuple[Namespace, ...]) -> None:
+    def __init__(self, namespaces: tuple[MountNamespace, ...]) -> None:
         self.namespaces = namespaces
         self.own = namespaces[0].mounts if namespaces else ()
         self.all = tuple(mount for each in namespaces for mount in each.mounts)
         self._by_id = {mount.id: mount for mount in self.all}
 
-    def of(self, place: Place) -> Mount | None:
+    def of(self, place: PathTarget) -> Mount | None:
         return self._by_id.get(place.mount)
 
     def by_text(self, path: bytes, mounts: tuple[Mount, ...] | None = None) -> Mount | None:
         """The mount that a path seems to lie on: links are not followed."""
-        return covering(self.own if mounts is None else mounts, _absolute(path))
+        return mount_containing(self.own if mounts is None else mounts, _absolute(path))
 
-    def where(self, path: bytes) -> tuple[DevNum | None, DevNum | None]:
-        """The filesystem that a path leads to, and the block device that it means. Nobody is asked."""
+    def locate(self, path: bytes) -> tuple[DevNum | None, DevNum | None]:
+        """Return the filesystem that a path leads to, and the block device that it means.
+
+        No disk or server is asked.
+        """
         try:
             place = look_up(path)
         except BlockingIOError:
@@ -59,17 +65,20 @@ class Mounts:
         mount = self.of(place)
         return (mount.dev if mount else None), place.device
 
-    def answers_at_once(self, path: bytes) -> bool:
+    def is_local(self, path: bytes) -> bool:
         """True if the path seems to lie on a filesystem of this machine's own."""
         mount = self.by_text(path)
         return mount is not None and (mount.dev.major > 0 or mount.fstype in _IN_MEMORY or mount.target == b"/")
 
 
-def by_path(path: bytes, mounts: Mounts) -> Subject:
-    """What a path means: the device, if it is one, or else the filesystem that it lies on. Raises EnforcerError."""
+def by_path(path: bytes, mounts: NamespaceMounts) -> UseSubject:
+    """Return the device that a path names, or else the filesystem that it lies on.
+
+    Raises EnforcerError.
+    """
     as_typed = ""
     try:
-        place = _followed(path, mounts)
+        place = _resolve(path, mounts)
     except BlockingIOError:
         mount, device = mounts.by_text(path), None
         as_typed = from_bytes(path)
@@ -80,42 +89,45 @@ def by_path(path: bytes, mounts: Mounts) -> Subject:
     else:
         mount, device = mounts.of(place), place.device
     if device is not None:
-        return Subject(frozenset(), frozenset({device}))
+        return UseSubject(frozenset(), frozenset({device}))
     if mount is None:
         raise EnforcerError(f"{from_bytes(path)} lies on no mount of this namespace", hint="give a mount point")
-    return Subject(frozenset({mount.dev}), as_typed=as_typed)
+    return UseSubject(frozenset({mount.dev}), as_typed=as_typed)
 
 
 def _absolute(path: bytes) -> bytes:
-    """Without links being followed: ``..`` takes back the name before it."""
+    """Make a path absolute without following links, so ``..`` removes the name before it."""
     return os.fsencode(os.path.normpath(Path.cwd() / os.fsdecode(path)))
 
 
-def _followed(path: bytes, mounts: Mounts) -> Place:
-    """Raises BlockingIOError if a filesystem had to be asked that does not answer at once, or OSError."""
+def _resolve(path: bytes, mounts: NamespaceMounts) -> PathTarget:
+    """Resolve a path.
+
+    Raises BlockingIOError if a filesystem had to be asked that does not answer at once, or OSError.
+    """
     if b"\0" in path:
         raise ValueError
     try:
         return look_up(path)
     except BlockingIOError:
-        if not mounts.answers_at_once(path):
+        if not mounts.is_local(path):
             raise
-    return ask_disk(path, _WITHIN_S)
+    return look_up_on_disk(path, _TIMEOUT_S)
 
 
 @dataclass(frozen=True, slots=True)
-class Spread:
+class ExpandedSubject:
     """All that stands on the subject, directly or not, and the subject itself."""
 
     filesystems: frozenset[DevNum]
     devices: frozenset[DevNum]
-    loops: tuple[stack.Loop, ...] = field(default=())
+    loops: tuple[stack.LoopDevice, ...] = field(default=())
 
 
-def spread(subject: Subject, mounts: Mounts, root: Path) -> Spread:
-    """Partitions, maps and loop devices above it, and the filesystems on these."""
+def expand(subject: UseSubject, mounts: NamespaceMounts, root: Path) -> ExpandedSubject:
+    """Add the partitions, maps and loop devices above a subject, and the filesystems on these."""
     filesystems, devices = subject.filesystems, subject.devices
-    loops = stack.loops(root, mounts.answers_at_once)
+    loops = stack.loops(root, mounts.is_local)
     lies_on = {mount.dev: frozenset(devices_of(root, mount)) for mount in mounts.all}
     files = {loop.dev: _file_lies_on(loop, mounts) for loop in loops}
 
@@ -128,11 +140,11 @@ def spread(subject: Subject, mounts: Mounts, root: Path) -> Spread:
         more = stack.closure(devices | on_files, above)
         mounted = filesystems | {dev for dev, below in lies_on.items() if below & more}
         if (mounted, more) == (filesystems, devices):
-            return Spread(filesystems, devices, tuple(loop for loop in loops if loop.dev in devices))
+            return ExpandedSubject(filesystems, devices, tuple(loop for loop in loops if loop.dev in devices))
         filesystems, devices = mounted, more
 
 
-def _file_lies_on(loop: stack.Loop, mounts: Mounts) -> DevNum | None:
+def _file_lies_on(loop: stack.LoopDevice, mounts: NamespaceMounts) -> DevNum | None:
     if any(mount.dev == loop.filesystem for mount in mounts.all):
         return loop.filesystem
     mount = mounts.by_text(loop.file)  # btrfs gives each subvolume a number of its own

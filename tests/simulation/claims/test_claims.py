@@ -44,7 +44,7 @@ def test_a_new_disk_of_one_node_mounts_at_once_without_a_lease_and_then_needs_no
 
 
 @each_default
-def test_a_disk_that_comes_while_the_store_is_away_is_refused_with_a_way_out_until_it_is_back(default):
+def test_a_disk_that_comes_while_the_store_is_away_is_refused_with_a_remedy_until_it_is_back(default):
     def story(site):
         set_up(site, default)
         with away(site.nodes[0]):
@@ -169,7 +169,7 @@ def test_the_san_lun_of_a_line_of_fstab_mounts_after_a_loss_of_power_while_the_s
     check(story)
 
 
-def test_a_disk_that_comes_from_another_node_is_never_claimed_so_a_fencing_gives_it_back():
+def test_a_disk_that_comes_from_another_node_is_never_claimed_so_a_fencing_releases_it():
     def story(site):
         set_up(site, "lease")
         (one, two), lun = site.nodes, Lun(7)
@@ -282,8 +282,8 @@ def test_the_disk_of_a_line_that_falls_off_its_bus_stays_claimed_until_another_n
 
 
 def test_beside_pods_a_claim_outlasts_the_boot_soon_after_its_disk_has_got_a_line(monkeypatch):
-    init = claimant.Claimant.__init__
-    monkeypatch.setattr(claimant.Claimant, "__init__", lambda *words, has_pods: init(*words, has_pods=True))
+    init = claimant.DiskClaimer.__init__
+    monkeypatch.setattr(claimant.DiskClaimer, "__init__", lambda *words, has_pods: init(*words, has_pods=True))
 
     def story(site):
         set_up(site, "refuse")
@@ -300,7 +300,7 @@ def test_beside_pods_a_claim_outlasts_the_boot_soon_after_its_disk_has_got_a_lin
 
 @each_default
 def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
-    init, lun = signs.Signs.__init__, Lun(7)
+    init, lun = signs.MobilityScanner.__init__, Lun(7)
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
@@ -308,7 +308,7 @@ def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
 
         init(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(signs.Signs, "__init__", with_resource)
+    monkeypatch.setattr(signs.MobilityScanner, "__init__", with_resource)
 
     def story(site):
         set_up(site, default)

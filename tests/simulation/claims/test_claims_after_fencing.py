@@ -9,7 +9,7 @@ from lab_claims import RULE, fence, forgive, last_refusal
 from lab_contents import SETTLE_S, attach, mount, refusal
 from lab_site import TTL_S, ask, check, restart
 
-from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.claims.signs import MobilityScanner
 from enforcer.daemon.fencing import manager_fencings
 from enforcer.daemon.reconcile.fenced_peers import FencedPeers
 from tests.simulation.fencing.test_manager_names import FULL, Pacemaker
@@ -19,7 +19,7 @@ from tools.simulation.storage import Lun, TemplateLun
 
 @pytest.fixture
 def pacemaker_moves_it(monkeypatch):
-    make = Signs.__init__
+    make = MobilityScanner.__init__
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
@@ -27,7 +27,7 @@ def pacemaker_moves_it(monkeypatch):
 
         make(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(Signs, "__init__", with_resource)
+    monkeypatch.setattr(MobilityScanner, "__init__", with_resource)
 
 
 def test_a_fencing_ends_no_claim_on_a_nameless_disk_of_a_node_that_only_records(pacemaker_moves_it):
@@ -116,7 +116,7 @@ def test_a_disk_is_leased_as_soon_as_the_second_survivor_is_retired():
     check(story, nodes=3)
 
 
-def test_a_caller_does_not_wait_for_the_pause_between_two_looks_for_fencings(monkeypatch):
+def test_a_caller_does_not_wait_for_the_pause_between_two_checks_for_fencings(monkeypatch):
     make = FencedPeers.__init__
     monkeypatch.setattr(FencedPeers, "__init__", lambda self, *parts: make(self, *parts[:-1], 1000))  # as on Kubernetes
 

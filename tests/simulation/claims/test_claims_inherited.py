@@ -128,8 +128,10 @@ def test_a_lun_of_a_san_that_0_6_left_unguarded_stays_so():
 
 
 def test_the_copy_of_a_disk_that_had_swap_mounts_at_boot_without_the_store(monkeypatch):
-    find = system._Search._node  # the simulation has no block nodes
-    monkeypatch.setattr(system._Search, "_node", lambda self, x: [DevNum(8, 32)] if x == b"/dev/sdc" else find(self, x))
+    find = system._SystemDeviceSearch._device_at  # the simulation has no block nodes
+    monkeypatch.setattr(
+        system._SystemDeviceSearch, "_device_at", lambda self, x: [DevNum(8, 32)] if x == b"/dev/sdc" else find(self, x)
+    )
 
     def story(site):
         set_up(site, "refuse")

@@ -8,11 +8,11 @@ from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
 from lab_site import away, check, end
 
-from enforcer.daemon.claims.signs import Signs
-from enforcer.daemon.contents.comparer import Comparer
-from enforcer.daemon.contents.lifetimes import Lifetimes
+from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.contents.comparer import DiskComparer
+from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
-from enforcer.daemon.leases.grant.taking import Taking
+from enforcer.daemon.leases.grant.taking import LeaseAcquirer
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.model.disks.resource import DevNum
 from tools.rig import labels
@@ -77,7 +77,7 @@ def test_a_copy_that_loses_its_name_just_before_the_permit_is_mounted(monkeypatc
     """It is claimed only in the next round, so the guard refuses it until then."""
 
     def story(site):
-        two, take = site.nodes[1], Taking.take
+        two, take = site.nodes[1], LeaseAcquirer.acquire
         _, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
         sleep(SETTLE_S)
 
@@ -88,7 +88,7 @@ def test_a_copy_that_loses_its_name_just_before_the_permit_is_mounted(monkeypatc
                 await asyncio.sleep(0.001)
             return outcome
 
-        monkeypatch.setattr(Taking, "take", take_and_lose_name)
+        monkeypatch.setattr(LeaseAcquirer, "acquire", take_and_lose_name)
         assert Use(site, Step("mount", 1), there).worked(), two.refusals
 
     check(story, ruled=False)
@@ -96,7 +96,7 @@ def test_a_copy_that_loses_its_name_just_before_the_permit_is_mounted(monkeypatc
 
 @pytest.mark.parametrize("comes_after_s", [0, 0.0002, 0.001])
 def test_a_private_disk_that_gets_a_name_just_after_its_permit_is_mounted(monkeypatch, comes_after_s):
-    decide, choose, comparers, tasks = PolicyStage.decide, Comparer.choose, {}, []
+    decide, choose, comparers, tasks = PolicyStage.decide, DiskComparer.choose, {}, []
 
     async def give_name(comparer):
         await asyncio.sleep(comes_after_s)
@@ -107,7 +107,7 @@ def test_a_private_disk_that_gets_a_name_just_after_its_permit_is_mounted(monkey
         tasks.append(asyncio.create_task(give_name(comparers["node-0"])))
         return decide(stage, request)
 
-    monkeypatch.setattr(Comparer, "choose", lambda self, look: choose(comparers.setdefault(self._here, self), look))
+    monkeypatch.setattr(DiskComparer, "choose", lambda self, look: choose(comparers.setdefault(self._here, self), look))
     monkeypatch.setattr(PolicyStage, "decide", decide_and_give_name)
 
     def story(site):
@@ -143,8 +143,8 @@ def test_a_mounted_copy_that_has_lost_its_name_is_refused_to_a_node_that_gets_th
 
 
 def test_beside_pods_the_mounted_copy_of_a_line_needs_no_store_after_a_power_loss(monkeypatch):
-    make = Lifetimes.__init__
-    monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=True))
+    make = ClaimLifetimes.__init__
+    monkeypatch.setattr(ClaimLifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=True))
 
     def story(site):
         one, lun = site.nodes[0], TemplateLun(7)
@@ -157,7 +157,7 @@ def test_beside_pods_the_mounted_copy_of_a_line_needs_no_store_after_a_power_los
 
 
 def test_a_fencing_frees_a_mounted_copy_that_pacemaker_moves(monkeypatch):
-    make = Signs.__init__
+    make = MobilityScanner.__init__
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
@@ -165,7 +165,7 @@ def test_a_fencing_frees_a_mounted_copy_that_pacemaker_moves(monkeypatch):
 
         make(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(Signs, "__init__", with_resource)
+    monkeypatch.setattr(MobilityScanner, "__init__", with_resource)
 
     def story(site):
         mounted_copy(site, lun := TemplateLun(7))

@@ -144,7 +144,7 @@ def test_a_private_nameless_disk_mounts_at_once_without_a_lease_and_at_boot_with
     check(story)
 
 
-def test_a_nameless_disk_that_comes_while_the_store_is_away_is_refused_with_a_way_out():
+def test_a_nameless_disk_that_comes_while_the_store_is_away_is_refused_with_a_remedy():
     def story(site):
         one = site.nodes[0]
         with away(one):

@@ -8,8 +8,8 @@ from lab_contents import RULE, SETTLE_S, attach, boot, mount, set_policy
 from lab_site import TTL_S, ask, away, check, end, restart
 
 from enforcer.daemon.boot_hold import notes
-from enforcer.daemon.claims.signs import Signs
-from enforcer.daemon.contents.lifetimes import Lifetimes
+from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.disks.resource import DevNum
@@ -46,9 +46,11 @@ def forgive(name):
 
 @pytest.mark.parametrize("upgrade", [False, True])
 def test_a_private_disk_that_had_swap_mounts_at_boot(monkeypatch, upgrade):
-    find = system._Search._node  # the simulation has no block nodes
+    find = system._SystemDeviceSearch._device_at  # the simulation has no block nodes
     vdb = DevNum(254, 16)
-    monkeypatch.setattr(system._Search, "_node", lambda self, x: [vdb] if x == b"/dev/vdb" else find(self, x))
+    monkeypatch.setattr(
+        system._SystemDeviceSearch, "_device_at", lambda self, x: [vdb] if x == b"/dev/vdb" else find(self, x)
+    )
 
     def story(site):
         forgive("warning")  # nor has it a root
@@ -122,7 +124,7 @@ def test_a_larger_blank_disk_in_the_place_of_a_private_one_is_formatted_and_moun
     check(story)
 
 
-def test_a_private_disk_that_is_formatted_anew_mounts_at_the_next_boot():
+def test_a_private_disk_that_is_reformatted_mounts_at_the_next_boot():
     def story(site):
         one, lun = site.nodes[0], TemplateLun()
         disk = attach(one, lun)
@@ -257,7 +259,7 @@ def test_a_disk_that_is_attached_to_one_node_at_a_time_fails_over_and_back():
 @pytest.mark.parametrize("has_line", [False, True])
 @pytest.mark.parametrize("mover", ["pacemaker", "pod", "another node"])
 def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it(monkeypatch, mover, has_line):
-    make_signs, make, learn, peer_uses = Signs.__init__, Lifetimes.__init__, PeerUses.learn, set()
+    make_signs, make, learn, peer_uses = MobilityScanner.__init__, ClaimLifetimes.__init__, PeerUses.update, set()
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
@@ -265,9 +267,9 @@ def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it
 
         make_signs(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(PeerUses, "learn", lambda self, *told: peer_uses.add(self) or learn(self, *told))
-    monkeypatch.setattr(Signs, "__init__", with_resource)
-    monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=mover == "pod"))
+    monkeypatch.setattr(PeerUses, "update", lambda self, *told: peer_uses.add(self) or learn(self, *told))
+    monkeypatch.setattr(MobilityScanner, "__init__", with_resource)
+    monkeypatch.setattr(ClaimLifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=mover == "pod"))
 
     def story(site):
         (one, two), lun, files = site.nodes, TemplateLun(), FSTAB if has_line else {}
@@ -306,14 +308,14 @@ def test_a_private_disk_mounts_at_boot_after_its_snapshot_has_left_a_backup_host
 @pytest.fixture
 def noted(monkeypatch):
     """Collect what each note of the next boot says of the line."""
-    said, make = [], notes.make
+    said, make = [], notes.build_note
 
     def watched(*words):
         note = make(*words)
         said.extend(filter(None, [note.disks.get("/dev/vdb")]))
         return note
 
-    monkeypatch.setattr(notes, "make", watched)
+    monkeypatch.setattr(notes, "build_note", watched)
     return said
 
 

@@ -119,7 +119,7 @@ def test_the_rule_for_a_private_disk_opens_an_untouched_copy():
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
-def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_copy):
+def test_a_disk_that_changes_between_any_two_readings_is_distinguished_from_a_copy(is_copy):
     def story(site):
         lun = TemplateLun(kind="xfs")
         first = mount(site, 0, attach(site.nodes[0], lun))

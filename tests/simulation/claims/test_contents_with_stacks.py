@@ -12,9 +12,9 @@ from test_contents_at_boot import boot_with, fence, forgive, visit
 
 from enforcer.boot.fstab import note
 from enforcer.boot.hold import listing, switch, udev
-from enforcer.boot.hold.listing import LIST, SCRIPT, Place, Verdict, dashed
+from enforcer.boot.hold.listing import LIST, SCRIPT, DeviceKeys, HoldVerdict, dashed
 from enforcer.cluster.pacemaker.pacemaker_configuration import STORED
-from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Stance
+from enforcer.cluster.view import ClusterHealth, FencingEvent, Opinion, OpinionKind, Quorum
 from enforcer.daemon import assembly
 from enforcer.daemon.contents.own_disks import OwnDisks
 from tools.rig import labels
@@ -105,10 +105,10 @@ class Manager:
         return Quorum.HELD
 
     async def health(self):
-        return Health(Quorum.HELD, "")
+        return ClusterHealth(Quorum.HELD, "")
 
     async def opinion(self, use):
-        return Opinion(Stance.VOUCHES, "", is_for_agent=True)
+        return Opinion(OpinionKind.VOUCHES, "", is_for_agent=True)
 
     async def fencings(self):
         return (*self.done,)
@@ -133,7 +133,7 @@ def test_the_start_that_follows_a_fencing_by_pacemaker_gets_the_disk(monkeypatch
         sleep(3 * SETTLE_S + later_s)  # the daemon asks for fencings every 5 s
         one.power_off()
         sleep(TTL_S / 2)
-        manager.done.append(Fencing(one.name, "1", done=True, at_s=time.time()))
+        manager.done.append(FencingEvent(one.name, "1", done=True, at_s=time.time()))
         assert mount(site, 1, there or attach(two, lun)).began
 
     check(story)
@@ -190,7 +190,7 @@ def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, h
 
 def holds_pool(node, serial=""):
     listed = listing.parse((node.boot.host.root / LIST).read_text())
-    return listed.verdict(Place(serial and f"virtio.{serial}/0/local", dashed(lvm_id("pv")))) is Verdict.HOLD
+    return listed.verdict(DeviceKeys(serial and f"virtio.{serial}/0/local", dashed(lvm_id("pv")))) is HoldVerdict.HOLD
 
 
 def tell_udev(node, slot):

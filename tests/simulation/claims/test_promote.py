@@ -12,8 +12,8 @@ import pytest
 from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.cli.planning import policy_trials, this_node
-from enforcer.cli.planning.survey import Survey
-from enforcer.frontend.control_client import Client
+from enforcer.cli.planning.survey import DiskSurvey
+from enforcer.frontend.control_client import ControlClient
 from enforcer.storage import disk_access
 from tools.simulation import runs
 from tools.simulation.machine.disks import Disks
@@ -33,10 +33,10 @@ def typed(node, *words):
     def run():
         with (
             mock.patch.object(settings, "load", lambda *_, **__: node.settings),
-            mock.patch.object(this_node, "look", partial(this_node.look, root=boot.host.root)),
-            mock.patch.object(Client, "_talk", lambda _, verb, fields, __: [boot.verb(verb, **fields)]),
+            mock.patch.object(this_node, "scan", partial(this_node.scan, root=boot.host.root)),
+            mock.patch.object(ControlClient, "_exchange", lambda _, verb, fields, __: [boot.verb(verb, **fields)]),
             mock.patch.object(disk_access, "DiskAccess", lambda **_: Disks(boot.kernel, node.judges.check)),
-            mock.patch.object(policy_trials, "Survey", partial(Survey, configuration=bytes)),
+            mock.patch.object(policy_trials, "DiskSurvey", partial(DiskSurvey, configuration=bytes)),
             contextlib.redirect_stdout(out),
         ):
             codes.append(main(["--debug", "policy", *words]))

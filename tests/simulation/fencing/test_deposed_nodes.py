@@ -77,7 +77,7 @@ def test_each_kind_of_use_stops_and_the_one_beside_it_goes_on(stack, what):
     check(story, stack=stack)
 
 
-def test_status_and_the_audit_log_tell_of_it_until_the_use_ends_and_the_new_holder_is_not_disturbed():
+def test_status_and_the_audit_log_report_it_until_the_use_ends_and_the_new_holder_is_not_disturbed():
     def story(site):
         one, _ = site.nodes
         lost = hold(site, "mount")

@@ -7,7 +7,7 @@ import pytest
 from lab_site import TTL_S, check, hold, works
 from lab_view import View
 
-from enforcer.cluster.view import Fencing
+from enforcer.cluster.view import FencingEvent
 from enforcer.daemon import assembly
 from enforcer.daemon.fencing.manager_fencings import EVERY_S, SETTLE_S
 from tools.simulation.scheduler import sleep
@@ -24,10 +24,10 @@ def test_the_survivor_gets_the_disk_after_the_fencing_and_not_before(monkeypatch
         hold(site, "mount", 1)
         sleep(lives_s)
         victim.power_off()
-        view.told = (Fencing(victim.name, "key", done=False),)
+        view.told = (FencingEvent(victim.name, "key", done=False),)
         sleep(TTL_S + EVERY_S)
         assert not works(site, "mount")
-        view.told = (Fencing(victim.name, "key", done=True, at_s=time.time()),)
+        view.told = (FencingEvent(victim.name, "key", done=True, at_s=time.time()),)
         assert works(site, "mount"), site.nodes[0].refusals
 
     check(story)

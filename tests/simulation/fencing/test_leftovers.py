@@ -23,7 +23,7 @@ def _shrink_and_unmount(site):
     assert until(lambda: not site.etcd.records("res/wwn"), 5, every_s=0.0002)
 
 
-def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_looked():
+def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_read_it():
     def story(site):
         node = site.nodes[0]
         with node.conditions.under(Fault("stuck-writes", aim="roster")):
@@ -38,7 +38,7 @@ def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_looked():
     check(story, takeover="reserve", ttl_s=2 * TTL_S)
 
 
-def test_a_btrfs_that_grows_again_is_no_conflict_while_the_last_node_lets_its_pool_go():
+def test_a_btrfs_that_grows_again_is_no_conflict_while_the_last_node_releases_its_pool():
     def story(site):
         one, two = site.nodes
         _shrink_and_unmount(site)

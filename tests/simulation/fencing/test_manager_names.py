@@ -8,7 +8,7 @@ from lab_claims import forgive
 from lab_site import TTL_S, ask, check, hold, refusal, restart, works
 from lab_view import View
 
-from enforcer.cluster.view import Fencing
+from enforcer.cluster.view import FencingEvent
 from enforcer.daemon import assembly
 from enforcer.daemon.fencing.manager_fencings import EVERY_S, SETTLE_S
 from enforcer.util.errors import StoreUnavailable
@@ -38,7 +38,7 @@ class Pacemaker:
         return view
 
     def fence(self, name):
-        self.told += (Fencing(name, "key", done=True, at_s=time.time()),)
+        self.told += (FencingEvent(name, "key", done=True, at_s=time.time()),)
 
 
 def holds_and_dies(site):

@@ -22,7 +22,7 @@ EVERY_S = 20
 
 @pytest.fixture
 def often(monkeypatch):
-    monkeypatch.setattr(counting, "EVERY_S", EVERY_S)
+    monkeypatch.setattr(counting, "INTERVAL_S", EVERY_S)
 
 
 def count_of(site, boot):
@@ -223,7 +223,7 @@ def test_a_failed_count_delays_no_renewal_and_strands_nothing(often, monkeypatch
     check(story)
 
 
-def test_it_counts_again_once_there_is_room():
+def test_it_counts_again_once_there_is_space():
     def story(site):
         node = site.nodes[0]
         with acts.filled(node, full_filesystems.STATE, "spent greedy"):

@@ -8,7 +8,7 @@ from lab_site import TTL_S, ask, away, check, edit_settings, end, hold, leases, 
 from rich.console import Console
 
 from enforcer.cli.views import render
-from enforcer.install.leaving import tell_old_cluster
+from enforcer.install.leaving import notify_old_cluster
 from enforcer.node.files import read_deadline
 from tools.simulation.conditions import Fault
 from tools.simulation.judges.messages import EDITED, OTHER_CLUSTER
@@ -186,7 +186,7 @@ def test_a_withdrawal_that_is_undone_is_reported_until_a_reload():
     check(story, takeover="cut")
 
 
-def test_a_grant_that_is_on_its_way_keeps_the_cut_too():
+def test_a_grant_that_is_in_flight_keeps_the_cut_too():
     def story(site):
         one = site.nodes[0]
         edit_settings(one, 'cut = "3s"', "")
@@ -236,7 +236,7 @@ def test_only_a_member_that_stays_vouches_for_a_lun(fate):
         hold(site, "mount")
         if fate == "confirmed":
             two.boot.kill("daemon", 1000)
-            tell = tell_old_cluster(two.settings, two.boot.host.root)
+            tell = notify_old_cluster(two.settings, two.boot.host.root)
             two.boot.users.spawn(lambda: VirtualLoop().run_until_complete(tell)).join()
         two.power_off()
         sleep(TTL_S + 2)

@@ -62,7 +62,7 @@ def test_each_node_says_at_once_that_the_store_grants_again(tmp_path, capsys):
 
 
 def test_a_node_that_cannot_report_says_why_and_asks_for_no_second_rebuild(monkeypatch):
-    doubt = Leases.doubt
+    doubt = Leases.uncertainty
 
     def story(site):
         one, two = site.nodes
@@ -70,7 +70,7 @@ def test_a_node_that_cannot_report_says_why_and_asks_for_no_second_rebuild(monke
         world.wrong = lambda judge, text: (
             (judge != "exception" and "cannot report its uses" in text) or wrong(judge, text)
         )
-        monkeypatch.setattr(Leases, "doubt", lambda self: "a disk hangs" if self.held() else doubt(self))
+        monkeypatch.setattr(Leases, "uncertainty", lambda self: "a disk hangs" if self.held() else doubt(self))
         assert until(lambda: advising(one) and advising(two), 10, every_s=1)
         assert [each["node"] for each in ask(two, "store-rebuild", within_s=60)["unheard"]] == ["node-0"]
         for _ in range(2):

@@ -54,7 +54,7 @@ def reload(node):
 
 
 def held(node):
-    return drain.held(ask(node, "who"))
+    return drain.held_resources(ask(node, "who"))
 
 
 def told(story, setup):
@@ -63,7 +63,7 @@ def told(story, setup):
     return result.told
 
 
-def test_a_local_disk_gives_its_lease_back_and_gets_one_again_with_its_rule():
+def test_a_local_disk_releases_its_lease_and_gets_one_again_with_its_rule():
     def story(site):
         node = site.nodes[0]
         sleep(2 * READY_S)
@@ -104,7 +104,7 @@ def test_a_disk_that_may_be_shared_keeps_its_lease_although_nobody_reports_it(wi
     assert told(story, Setup(nodes=nodes)) == [OWN]
 
 
-def test_a_rule_that_is_off_on_one_node_lets_no_peer_in_even_after_it_has_lost_sight_of_the_disk():
+def test_a_rule_that_is_off_on_one_node_lets_no_peer_in_even_after_it_no_longer_sees_the_disk():
     def story(site):
         one, two = site.nodes
         sleep(2 * READY_S)
@@ -136,7 +136,7 @@ def test_a_release_that_gets_no_answer_is_sent_again():
     assert told(story, Setup()) == [True, []]
 
 
-def test_a_local_mirror_gives_back_the_lease_of_its_pool_too():
+def test_a_local_mirror_releases_the_lease_of_its_pool_too():
     def story(site):
         one, two = site.nodes
         label_btrfs(site.luns)
@@ -171,7 +171,7 @@ def test_a_peer_that_is_switched_off_proves_nothing_until_it_has_listed_its_disk
     assert told(story, Setup()) == [[OWN], []]
 
 
-def test_a_restart_does_not_make_a_disk_local_that_a_peer_has_lost_sight_of():
+def test_a_restart_does_not_make_a_disk_local_that_a_peer_no_longer_sees():
     def story(site):
         one, two = site.nodes
         sleep(2 * READY_S)

@@ -25,7 +25,7 @@ from lab_site import (
 )
 
 from enforcer.cli.main import main
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from tools.simulation.conditions import Fault
 from tools.simulation.judges.messages import EDITED, LAPSE
 from tools.simulation.machine.node import Boot
@@ -43,7 +43,7 @@ def _known(node):
 def _typed(node, *words):
     """Run ``enforcer node`` against a node's daemon, and return its output."""
     with (
-        mock.patch.object(Client, "ask", lambda _, verb, request=None: ask(node, verb, **(request or {}))),
+        mock.patch.object(ControlClient, "ask", lambda _, verb, request=None: ask(node, verb, **(request or {}))),
         contextlib.redirect_stdout(io.StringIO()) as out,
     ):
         assert main(["--debug", "node", *words]) == 0

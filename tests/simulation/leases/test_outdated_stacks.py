@@ -6,7 +6,7 @@ import json
 import pytest
 from lab_site import TTL_S, ask, away, check, end, hold, leases, records, refusal, restart, works
 
-from enforcer.keeper.watchdog_feeding import used
+from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.model.disks.resource import DevNum
 from tools.simulation.conditions import Fault
 from tools.simulation.machine.block import Device
@@ -85,7 +85,7 @@ def test_an_outdated_mount_admits_nothing_until_it_is_unmounted_and_keeps_others
     check(story, stack=stack)
 
 
-def test_who_calls_no_mounted_disk_free_and_the_log_has_the_mount_that_no_gate_saw():
+def test_the_who_command_calls_no_mounted_disk_free_and_the_log_has_the_mount_that_no_gate_saw():
     def state(node):
         return next(each["state"] for each in ask(node, "who")["devices"] if each["name"] == "sda")
 
@@ -201,7 +201,7 @@ def test_a_caller_that_has_waited_for_the_lease_is_refused():
 def test_the_keeper_counts_an_outdated_use_that_the_kernel_does_not():
     def story(site):
         outdate(site)
-        assert used(site.nodes[1].boot.kernel.gate.tables), "else the watchdog would be fed beside a writer"
+        assert has_guarded_use(site.nodes[1].boot.kernel.gate.tables), "else the watchdog would be fed beside a writer"
 
     check(story)
 
@@ -298,7 +298,7 @@ def test_the_conflict_report_of_a_dead_node_is_stranded_and_its_command_frees_th
         sleep(READY_S)
         assert works(site, "fsck")
 
-    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.FEW_USES_BYTES", 1)  # the report is its only record
+    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.RESERVED_USES_BYTES", 1)  # the report is its only record
     check(story, takeover="none")
 
 

@@ -41,7 +41,7 @@ def test_a_daemon_that_starts_without_its_store_says_so_and_refuses():
     check(story)
 
 
-def test_a_daemon_that_ends_gives_back_what_was_just_unmounted():
+def test_a_daemon_that_ends_releases_what_was_just_unmounted():
     def story(site):
         one, two = site.nodes
         daemon = one.boot.running["daemon"]
@@ -54,7 +54,7 @@ def test_a_daemon_that_ends_gives_back_what_was_just_unmounted():
     check(story)
 
 
-def test_the_waiver_ends_when_the_node_hears_of_its_fencing():
+def test_the_waiver_ends_when_the_node_learns_of_its_fencing():
     """Nobody has taken the lease yet, but anybody could."""
 
     def story(site):

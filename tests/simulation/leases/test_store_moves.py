@@ -10,7 +10,7 @@ from enforcer.daemon.offline import detached
 from enforcer.install import leaving
 from enforcer.install.old_store import OldStore
 from enforcer.model.disks.disk_facts import LEFT
-from enforcer.model.moves import CURRENT_S
+from enforcer.model.moves import VIEW_VALID_S
 from enforcer.stores.etcd.connection.api import put
 from enforcer.util.errors import EnforcerError
 from tests.simulation.leases.test_unleased_uses import _boot_from, _unguard
@@ -95,7 +95,7 @@ def test_a_node_that_was_paused_after_a_read_does_not_miss_the_mark():
 
         def pause_and_answer(path, body, sender):
             if sender.startswith(daemon.name) and not daemon.stopped_until_s:
-                daemon.stopped_until_s = world.now + CURRENT_S + 0.5
+                daemon.stopped_until_s = world.now + VIEW_VALID_S + 0.5
                 one.conditions.note("stop-daemon")
             return answer(path, body, sender)
 
@@ -135,7 +135,9 @@ def test_a_detach_reaches_the_peers_after_a_rebuild():
         ask(one, "store-rebuild", within_s=60, force=True)
         sleep(8)
         two.boot.kill("daemon", 1000)
-        assert "its gate is detached" in run_on(two, lambda: detached.tell(two.settings, two.boot.host.root))
+        assert "its gate is detached" in run_on(
+            two, lambda: detached.publish_gate_off(two.settings, two.boot.host.root)
+        )
         sleep(4)
         assert codes(one)[0] == "peer-unguarded"
 

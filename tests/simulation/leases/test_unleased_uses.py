@@ -125,17 +125,17 @@ def _drop_the_rule_of_a_local_disk(site):
     return disk
 
 
-def test_a_local_disk_keeps_its_lease_if_there_is_no_room_to_publish_its_use(monkeypatch):
+def test_a_local_disk_keeps_its_lease_if_there_is_no_space_to_publish_its_use(monkeypatch):
     def story(site):
         _drop_the_rule_of_a_local_disk(site)
         sleep(TTL_S)
         assert site.etcd.records("res/")
 
-    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.FEW_USES_BYTES", 1)
+    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.RESERVED_USES_BYTES", 1)
     check(story)
 
 
-def test_a_disk_whose_lease_was_given_back_in_use_is_refused_from_that_moment():
+def test_a_disk_whose_lease_was_released_in_use_is_refused_from_that_moment():
     def story(site):
         one, two = site.nodes
         disk = _drop_the_rule_of_a_local_disk(site)
@@ -267,7 +267,7 @@ def test_a_quiet_node_publishes_its_uses_only_once():
     check(story)
 
 
-def test_status_names_a_use_for_which_the_store_has_no_room(monkeypatch):
+def test_status_names_a_use_for_which_the_store_has_no_space(monkeypatch):
     def story(site):
         _unguard(site.nodes[0])
         for disk in (0, 1):
@@ -276,7 +276,7 @@ def test_status_names_a_use_for_which_the_store_has_no_room(monkeypatch):
         assert _published(site) == [site.luns[0].name] and "uses-untold" in _codes(site.nodes[0])
         assert ask(site.nodes[0], "status")["untold_uses"] == [site.luns[1].name]
 
-    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.FEW_USES_BYTES", 10)
+    monkeypatch.setattr("enforcer.daemon.wiring.reconcile.RESERVED_USES_BYTES", 10)
     check(story)
 
 

@@ -6,7 +6,7 @@ import time
 import pytest
 from lab_site import TTL_S, check, end, hold, records, refusal, works
 
-from enforcer.daemon.checks.marks import Vetoes
+from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.keeper import watchdog_feeding
 from tools.rig import labels
 from tools.simulation import runs
@@ -24,7 +24,7 @@ def scans(monkeypatch):
     """Let the first node's scans take so many seconds each, and show their first moment. Later ones are quick."""
 
     def take(*seconds, can_read_again=True):
-        pending, quick = list(seconds), Disks.uses
+        pending, quick = list(seconds), Disks.scan_uses
 
         def uses(disks):
             if disks._kernel.node != "node-0":
@@ -36,7 +36,7 @@ def scans(monkeypatch):
                 used._sources.clear()
             return found
 
-        monkeypatch.setattr(Disks, "uses", uses)
+        monkeypatch.setattr(Disks, "scan_uses", uses)
 
     return take
 
@@ -133,7 +133,7 @@ def test_a_use_that_cannot_be_read_again_keeps_the_watchdog_hungry_until_the_nex
         hold(site, "open")
         assert until(lambda: is_leased(site), 15)
         sleep(2)
-        assert not is_usable(site) and watchdog_feeding.used(site.nodes[0].boot.kernel.gate.tables)
+        assert not is_usable(site) and watchdog_feeding.has_guarded_use(site.nodes[0].boot.kernel.gate.tables)
         assert until(lambda: is_usable(site), 25)
 
     scans(10, 10, 10, can_read_again=False)
@@ -157,8 +157,8 @@ def test_a_dead_mark_on_a_slow_disk_is_read_twice_and_no_more(monkeypatch):
         site.luns[0].labels[0] = labels.ext4_with_mmp("node-0", long_ago, long_ago)
         assert works(site, "open"), site.nodes[0].refusals
 
-    quick = Vetoes._read
-    monkeypatch.setattr(Vetoes, "_read", lambda *given, **named: (sleep(8.3), quick(*given, **named))[1])
+    quick = MarkChecker._read
+    monkeypatch.setattr(MarkChecker, "_read", lambda *given, **named: (sleep(8.3), quick(*given, **named))[1])
     check(story)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.cli.main import main
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.model.findings import CODES, Severity, finding
 from tools.lab.debian_programs import this_machine
 from tools.lab.unpacked import unpacked
@@ -47,7 +47,7 @@ def statuses():
 @pytest.fixture
 def series(monkeypatch, capsys):
     def of(status):
-        monkeypatch.setattr(Client, "ask", lambda _, verb, *more: status if verb == "status" else {})
+        monkeypatch.setattr(ControlClient, "ask", lambda _, verb, *more: status if verb == "status" else {})
         assert main(["metrics", "--json"]) == 0
         return [(x["name"], x["labels"], x["value"]) for x in json.loads(capsys.readouterr().out)["samples"]]
 

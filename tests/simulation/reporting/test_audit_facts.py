@@ -7,7 +7,7 @@ from enforcer.linux.processes import login
 from tools.simulation.scheduler import sleep
 
 
-def test_the_log_and_who_on_both_nodes_have_the_mount_point_of_an_fsconfig_mount():
+def test_the_log_and_the_who_command_on_both_nodes_have_the_mount_point_of_an_fsconfig_mount():
     def story(site):
         use = hold(site, "fsconfig")
         sleep(8)
@@ -32,5 +32,5 @@ def test_each_verb_that_changes_protection_has_one_note_with_the_kernels_user(mo
         signed = [(each["kind"], each["user"]) for each in records(one) if "user" in each]
         assert signed == [(kind, "alice") for kind in ("reload", "command", "fence-confirm", "node-retire")]
 
-    monkeypatch.setattr(login, "facts", lambda _pid: {"user": "alice"})
+    monkeypatch.setattr(login, "audit_fields", lambda _pid: {"user": "alice"})
     check(story)

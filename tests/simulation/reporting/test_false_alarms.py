@@ -187,7 +187,7 @@ def test_a_request_that_is_overtaken_does_not_blame_a_stranger_for_the_next_hold
     check(story)
 
 
-def test_a_mount_by_a_stranger_is_told():
+def test_a_mount_by_a_stranger_is_reported():
     def story(site):
         assert works(site, "mount") and until(lambda: site.etcd.records("clean/"), 10)
         for mounted in (True, False):
@@ -199,7 +199,7 @@ def test_a_mount_by_a_stranger_is_told():
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
-def test_a_mount_by_a_stranger_is_told_of_a_nameless_disk_but_that_of_its_copy_is_not(is_copy):
+def test_a_mount_by_a_stranger_is_reported_for_a_nameless_disk_but_that_of_its_copy_is_not(is_copy):
     def story(site):
         lun = TemplateLun()
         luns = lun, TemplateLun(8) if is_copy else lun

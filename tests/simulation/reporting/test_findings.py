@@ -83,7 +83,7 @@ def test_a_policy_that_is_right_has_no_finding(policy):
     assert after_reload(policy) == ([], [], [])
 
 
-def test_a_reload_accepts_a_finding_and_the_other_nodes_hear_of_it():
+def test_a_reload_accepts_a_finding_and_the_other_nodes_learn_of_it():
     _, status, there = after_reload(RULE.format("a", FIRST), f'\n[findings]\naccept = ["lun-without-rule:{SECOND}"]\n')
     assert [each["accepted"] for each in (*status, *there)] == [True, True]
 

@@ -7,8 +7,8 @@ import pytest
 from lab_site import TTL_S, ask, check, edit_settings, end, hold, leases, restart, works
 
 from enforcer.cli.views import headline
-from enforcer.daemon.reservations.fitness import Fitness
-from enforcer.daemon.standby.readiness import Readiness
+from enforcer.daemon.reservations.fitness import ReservationFitness
+from enforcer.daemon.standby.readiness import StandbyReadiness
 from enforcer.health import peers
 from enforcer.policy.rules import RULE_USES
 from tools.simulation import runs
@@ -65,12 +65,12 @@ def complaints(mistake, stack, takeover):
         ("rule-for-a-type", "multipath", "reserve"),
     ],
 )
-def test_a_failover_is_refused_if_and_only_if_the_holder_has_said_so(mistake, stack, takeover):
+def test_a_failover_is_refused_if_and_only_if_the_holder_has_reported_an_obstacle(mistake, stack, takeover):
     assert not complaints(mistake, stack, takeover)
 
 
 def test_the_simulation_fails_a_refused_failover_that_no_finding_has_named(monkeypatch):
-    monkeypatch.setattr(Readiness, "status", lambda _: {})
+    monkeypatch.setattr(StandbyReadiness, "status", lambda _: {})
     assert list(complaints("refusing-rule", "disks", "none")) == ["unannounced"]
 
 
@@ -96,7 +96,7 @@ def test_one_warning_names_all_disks_the_node_and_a_remedy_that_ends_it():
     check(story)
 
 
-def test_a_standby_that_accepts_an_obstacle_does_not_trouble_the_holder():
+def test_a_standby_that_accepts_an_obstacle_does_not_disturb_the_holder():
     def story(site):
         two = site.nodes[1]
         edit_settings(two, "[paths]", f'findings.accept = ["cannot-take-over:{site.luns[0].name}"]\n[paths]')
@@ -159,8 +159,10 @@ def test_a_trial_on_one_lun_hides_no_missing_takeover_of_another():
 
 
 def test_changes_of_other_devices_make_the_standby_ask_the_storage_no_more(monkeypatch):
-    asked, against = [], Fitness.against
-    monkeypatch.setattr(Fitness, "against", lambda *args, **more: asked.append(1) or against(*args, **more))
+    asked, against = [], ReservationFitness.reason_unfit
+    monkeypatch.setattr(
+        ReservationFitness, "reason_unfit", lambda *args, **more: asked.append(1) or against(*args, **more)
+    )
 
     def story(site):
         hold(site, "mount")
@@ -272,7 +274,7 @@ def test_a_node_that_has_just_shut_down_is_only_information(monkeypatch):
             status = ask(one, verb)
             assert (status["health"], [x["code"] for x in status["findings"]]) == ("ok", ["peer-shut-down"])
             assert "retire" not in str(status["findings"])
-        assert str(headline.of_answer(ask(one, "status"))) == "Protected, but another node has just shut down"
+        assert str(headline.node_headline(ask(one, "status"))) == "Protected, but another node has just shut down"
         sleep(40)
         assert codes(one) == ["peer-silent"]
         two.power_on()

@@ -87,7 +87,7 @@ def test_a_map_under_a_reader_is_an_obstacle_only_if_a_failover_is_refused(table
     check(story, stack="volumes")
 
 
-def test_the_error_table_of_a_volume_that_was_made_anew_is_an_obstacle():
+def test_the_error_table_of_a_volume_that_was_recreated_is_an_obstacle():
     def story(site):
         mapper, use = standby_maps(site), hold(site, "mount", disk=1)
         site.luns[0].labels[0] = labels.lvm_head({1: 1}, seqno=2, names={1: "lv0"})

@@ -15,37 +15,37 @@ from lab_cluster import Cluster, Node, until
 
 import enforcer
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.disk_facts import PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.model.mounted import GuardedMount, MountedBy
-from enforcer.model.reservations.roster import Member, Role
+from enforcer.model.reservations.roster import RosterMember, RosterRole
 from enforcer.settings import StoreKind
-from enforcer.stores.attendance import Attendance, Attended
-from enforcer.stores.board import DoubleUse, HasBoard, TellsUses
+from enforcer.stores.attendance import ContactTracker, TracksContact
+from enforcer.stores.board import DoubleUse, HasConflictBoard, HasConflicts
 from enforcer.stores.etcd import joining
 from enforcer.stores.etcd import rebuild as etcd_rebuild
-from enforcer.stores.etcd.connection.api import KnowsThePast
+from enforcer.stores.etcd.connection.api import DetectsRollback
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.interface import (
     CanBeFull,
-    FindsUses,
+    EstimatesAbsences,
+    FindsUnleasedUses,
     ForgetsGrants,
     HasPaths,
-    HearsOfUses,
-    Joins,
     KeepsCleanReleases,
-    TellsAbsences,
-    TellsAtOnce,
-    TellsNearby,
-    TellsStarts,
-    look,
+    ObservesUses,
+    ShowsStartingBoots,
+    TakesNearbySnapshots,
+    TakesSnapshots,
+    WaitsToJoin,
+    read_snapshot,
 )
 from enforcer.stores.kubernetes import rebuild as kubernetes_rebuild
 from enforcer.stores.mount_board import HasMountBoard
-from enforcer.stores.rebuilding import HasRebuilder, Report
-from enforcer.stores.retiring import Retires
+from enforcer.stores.rebuilding import HasRebuilder, RebuildReport
+from enforcer.stores.retiring import RetiresNodes
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.errors import LeaseLost, StoreStopped
 
@@ -64,7 +64,7 @@ async def remembering(c: Cluster, place: Path) -> Node:
     if c.kind != "etcd":
         return await c.boot("node-1")
     client = EtcdClient([str(c.where)], per_try_s=10)
-    node = await c.boot("node-1", client=SameCluster(client, place, c.cluster, "node-1", grants=True))
+    node = await c.boot("node-1", client=VerifyingClient(client, place, c.cluster, "node-1", grants=True))
     assert node.store.rebuilder() is not None
     return node
 
@@ -73,9 +73,9 @@ async def a_record_reaches_the_next_holder_and_no_later_one(c: Cluster, _place: 
     one, two = await pair(c)
 
     async def after(between: str) -> tuple[CleanRelease, ...]:
-        await one.store.release_all([RECORD.under((await one.must_take("a/p1")).token)])
+        await one.store.release_all([RECORD.to_release((await one.must_take("a/p1")).token)])
         if between == "cleared":
-            assert await two.store.clear_clean([RECORD.resource])
+            assert await two.store.clear_clean_releases([RECORD.resource])
         else:
             await two.give((await two.must_take(between)).token, between)
         granted = await two.must_take("a/p1")
@@ -85,38 +85,38 @@ async def a_record_reaches_the_next_holder_and_no_later_one(c: Cluster, _place: 
     assert await after("a/p2") == (RECORD,)
     for between in ("a/p1", "a", "cleared"):
         assert await after(between) == ()
-    assert not await two.store.clear_clean([RECORD.resource])
+    assert not await two.store.clear_clean_releases([RECORD.resource])
 
     readers = [await node.must_take("a/p1", mode=Mode.PR) for node in (one, two)]
-    await one.store.release_all([RECORD.under(readers[0].token)])
+    await one.store.release_all([RECORD.to_release(readers[0].token)])
     await two.give(readers[1].token, "a/p1")
     granted = await two.must_take("a/p1")
     assert granted.clean_before == (RECORD,), "a reader gives the record back beside another reader"
 
     with pytest.raises(LeaseLost):
-        await one.store.release_all([RECORD.under(readers[0].token)])
+        await one.store.release_all([RECORD.to_release(readers[0].token)])
     await two.give(granted.token, "a/p1")
     assert (await one.must_take("a/p1")).clean_before == (), "only a holder leaves a record"
 
 
 async def all_read_a_roster(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
-    member = Member("node-1", one.holder.boot_id, 1, Role.WRITER)
-    await one.store.rosters().change("a", lambda roster: roster.entering(member))
-    assert await two.store.rosters().all() == {"a": (member,)}
+    member = RosterMember("node-1", one.holder.boot_id, 1, RosterRole.WRITER)
+    await one.store.rosters().change("a", lambda roster: roster.with_member(member))
+    assert await two.store.rosters().read_all() == {"a": (member,)}
 
 
 async def all_read_a_use_until_it_ends(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     for uses in ((USE,), ()):
-        await two.store.board().post(uses)
-        assert await one.store.board().read() == uses
+        await two.store.conflict_board().post(uses)
+        assert await one.store.conflict_board().read() == uses
 
 
 async def a_look_has_the_uses(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
-    await two.store.board().post([USE])
-    assert (await look(one.store)).uses() == (USE,)
+    await two.store.conflict_board().post([USE])
+    assert (await read_snapshot(one.store)).uses() == (USE,)
 
 
 async def all_read_a_mount(c: Cluster, _place: Path) -> None:
@@ -142,8 +142,8 @@ async def a_rebuild_keeps_only_what_is_reported(c: Cluster, place: Path) -> None
     await node.must_take("b")
     rebuilder = node.store.rebuilder()
 
-    async def gather() -> Report:
-        return Report(used.leases, {})
+    async def gather() -> RebuildReport:
+        return RebuildReport(used.leases, {})
 
     async def is_stopped() -> bool:
         try:
@@ -172,29 +172,29 @@ async def a_new_node_grants_only_after_its_wait(c: Cluster, place: Path) -> None
         if c.kind == "etcd":
             patch.setattr(joining, "ROUND_S", seconds)
         else:
-            node.store.standing.join_s = seconds
+            node.store.readiness.join_s = seconds
 
     c.ttl_s = 600
     node = await remembering(c, place)
     with pytest.MonkeyPatch.context() as patch:
         waits(600)
         denied = await node.take("a", budget_s=0.5)
-        assert isinstance(denied, Denied) and denied.standing is Standing.UNKNOWN
-        assert "not a restored copy" in node.store.joining
+        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.UNKNOWN
+        assert "not a restored copy" in node.store.join_wait_reason
         waits(0)
         await node.must_take("a")
-        assert node.store.joining == ""
+        assert node.store.join_wait_reason == ""
 
 
 async def a_node_has_watched_after_a_ttl(c: Cluster, _place: Path) -> None:
     node = await c.boot("node-1")
     now_ns = 0
     reader = node.store._disk if c.kind == "sanlock" else node.store._snapshots
-    reader.attendance = Attendance(30, lambda: now_ns)
+    reader.contact = ContactTracker(30, lambda: now_ns)
     for seconds, watched in ((0, False), (29, False), (40, True)):
         now_ns = seconds * 10**9
         await node.store.leases()
-        assert node.store.has_watched() == watched
+        assert node.store.has_steady_contact() == watched
 
 
 async def a_node_with_a_session_is_not_starting(c: Cluster, _place: Path) -> None:
@@ -212,7 +212,7 @@ async def a_look_keeps_its_moment(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     await two.store.publish(frozenset({"a"}), "p")
     held = await two.must_take("a")
-    seen = await one.store.look()
+    seen = await one.store.take_snapshot()
     await two.give(held.token, "a")
     assert tuple(each.lease for each in await seen.leases()) == held.leases
     assert await seen.last_grants() == {"a": ("node-2", held.token)}
@@ -223,7 +223,7 @@ async def a_near_look_leaves_out_other_disks(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     held = await one.must_take("a")
     await two.must_take("b")
-    assert tuple(each.lease for each in await (await one.store.nearby()).leases()) == held.leases
+    assert tuple(each.lease for each in await (await one.store.take_nearby_snapshot()).leases()) == held.leases
 
 
 async def a_silent_node_without_its_node_object_is_no_peer(c: Cluster, _place: Path) -> None:
@@ -235,7 +235,7 @@ async def a_silent_node_without_its_node_object_is_no_peer(c: Cluster, _place: P
 async def others_see_that_a_lease_is_used(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     await one.must_take("a")
-    await one.store.in_use(frozenset({ResourceId("a")}))
+    await one.store.notify_in_use(frozenset({ResourceId("a")}))
 
     async def is_told() -> bool:
         return (await two.store.leases("a"))[0].lease.facts.get("mounted") == "yes"
@@ -246,7 +246,7 @@ async def others_see_that_a_lease_is_used(c: Cluster, _place: Path) -> None:
 async def a_search_finds_the_uses_of_other_nodes(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     uses = frozenset({UnleasedUse(ResourceId.parse("a/p1"), system=True)})
-    await one.store.publish(Published(frozenset({"a", "b"}), uses=uses).entries(), "digest")
+    await one.store.publish(PublishedFacts(frozenset({"a", "b"}), uses=uses).entries(), "digest")
     await until(lambda: two.store.has_unleased_uses(["b", "a"]))
     assert not await two.store.has_unleased_uses(["b"]) and not await one.store.has_unleased_uses(["a"])
 
@@ -262,29 +262,29 @@ async def a_store_with_room_is_not_full(c: Cluster, _place: Path) -> None:
     """test_etcd_full.py has a store that is."""
     node = await c.boot("node-1")
     await node.must_take("a")
-    assert await node.store.check_room() is None
+    assert await node.store.check_space() is None
 
 
 #: The protocol by which the code asks -> the first words of its row in the manual, and its trial.
 ABILITIES = {
     KeepsCleanReleases: ("Keeps the record for the veto", a_record_reaches_the_next_holder_and_no_later_one),
     HasRosters: ("Keeps the keys", all_read_a_roster),
-    HasBoard: ("Tells the holder", all_read_a_use_until_it_ends),
+    HasConflictBoard: ("Tells the holder", all_read_a_use_until_it_ends),
     HasMountBoard: ("Lists the mounts", all_read_a_mount),
-    Retires: ("Forgets a node", a_retired_node_is_forgotten),
+    RetiresNodes: ("Forgets a node", a_retired_node_is_forgotten),
     HasRebuilder: ("Can be [rebuilt", a_rebuild_keeps_only_what_is_reported),
-    Joins: ("Holds back the first grant", a_new_node_grants_only_after_its_wait),
-    Attended: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
-    TellsStarts: ("Shows a new boot", a_node_with_a_session_is_not_starting),
+    WaitsToJoin: ("Holds back the first grant", a_new_node_grants_only_after_its_wait),
+    TracksContact: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
+    ShowsStartingBoots: ("Shows a new boot", a_node_with_a_session_is_not_starting),
     HasPaths: ("Reports a session", a_disk_without_multipath_is_no_single_path),
     CanBeFull: ("Says that it is full", a_store_with_room_is_not_full),
-    TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
-    TellsUses: ("Includes uses", a_look_has_the_uses),
-    TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
-    FindsUses: ("Searches the uses", a_search_finds_the_uses_of_other_nodes),
+    TakesSnapshots: ("Answers several questions", a_look_keeps_its_moment),
+    HasConflicts: ("Includes uses", a_look_has_the_uses),
+    TakesNearbySnapshots: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
+    FindsUnleasedUses: ("Searches the uses", a_search_finds_the_uses_of_other_nodes),
     ForgetsGrants: ("Keeps no trace of a grant", a_fenced_boot_is_deposed),
-    TellsAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
-    HearsOfUses: ("Hears when", others_see_that_a_lease_is_used),
+    EstimatesAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
+    ObservesUses: ("Hears when", others_see_that_a_lease_is_used),
 }
 
 
@@ -306,7 +306,7 @@ def test_the_table_has_every_store_and_every_ability() -> None:
 
 
 def test_the_code_asks_a_store_for_no_other_ability() -> None:
-    """``KnowsThePast`` is asked of etcd's client, and not of a store."""
+    """``DetectsRollback`` is asked of etcd's client, and not of a store."""
     declared, probed = set(), []
     for path in SOURCE.rglob("*.py"):
         text = path.read_text()
@@ -317,7 +317,7 @@ def test_the_code_asks_a_store_for_no_other_ability() -> None:
             elif isinstance(node, ast.Call) and re.match(r"(has|get)attr\([\w.]*store, '", ast.unparse(node)):
                 probed.append(f"{path.name}: {ast.unparse(node)}")
     declared = {each for each in declared if not each.__name__.startswith("_")}  # no other module can ask for these
-    assert declared - {KnowsThePast} == ABILITIES.keys(), "give each ability a trial here, and a row in the manual"
+    assert declared - {DetectsRollback} == ABILITIES.keys(), "give each ability a trial here, and a row in the manual"
     assert probed == [], "declare the ability as a protocol"
 
 
@@ -328,8 +328,8 @@ EACH_STORE = pytest.mark.parametrize("cluster", [kind.value for kind in StoreKin
 def test_a_store_has_the_abilities_that_the_manual_gives_it(cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         store = (await c.boot("node-1")).store
-        seen = await look(store)
-        has = {ability: isinstance(seen if ability is TellsUses else store, ability) for ability in ABILITIES}
+        seen = await read_snapshot(store)
+        has = {ability: isinstance(seen if ability is HasConflicts else store, ability) for ability in ABILITIES}
         assert has == {ability: row[c.kind] for ability, row in table().items()}
 
     play(cluster, scenario)

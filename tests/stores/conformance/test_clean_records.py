@@ -14,7 +14,7 @@ from enforcer.daemon.checks.clean_releases import CleanReleases
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import ResourceId
 from enforcer.stores.etcd.connection.api import Etcd, put
-from enforcer.stores.etcd.records import Layout, write_value
+from enforcer.stores.etcd.records import KeyLayout, write_value
 from enforcer.util.errors import LeaseLost
 
 
@@ -23,11 +23,11 @@ def record(name):
 
 
 async def mount_and_umount(node, name):
-    await node.store.release_all([record(name).under((await node.must_take(name)).token)])
+    await node.store.release_all([record(name).to_release((await node.must_take(name)).token)])
 
 
 async def has_record(node, name):
-    return await node.store.clear_clean([ResourceId.parse(name)])
+    return await node.store.clear_clean_releases([ResourceId.parse(name)])
 
 
 def before_next_write(node, work):
@@ -58,7 +58,7 @@ def test_a_slow_grant_gets_and_ends_the_record_of_its_own_moment(etcd_cluster, m
             before_next_write(one, raw_write)
         elif meanwhile == "its own late release":
             token = (await one.must_take("a")).token
-            before_next_write(one, await kept_back(one, one.store.release_all([record("a").under(token)])))
+            before_next_write(one, await kept_back(one, one.store.release_all([record("a").to_release(token)])))
         else:
             before_next_write(one, lambda: mount_and_umount(two, name))
         granted = await one.must_take("a", *(f"other-{number}" for number in range(more)))
@@ -88,12 +88,12 @@ def test_a_release_leaves_a_record_only_if_no_other_lease_of_its_node_reaches_th
         for lun, (late, (goes, stays)) in enumerate(itertools.product((False, True), pairs)):
             name = f"{lun}{goes}"
             token = (await one.must_take(name)).token
-            deliver = await kept_back(one, one.store.release_all([record(name).under(token)])) if late else None
+            deliver = await kept_back(one, one.store.release_all([record(name).to_release(token)])) if late else None
             await one.must_take(f"{lun}{stays}")
             if deliver:
                 await deliver()
             with contextlib.suppress(LeaseLost):
-                await one.store.release_all([record(name).under(token)])
+                await one.store.release_all([record(name).to_release(token)])
             assert len(await one.store.leases(str(lun))) == 1
             if await has_record(one, name):
                 recorded.append((goes, stays))
@@ -108,7 +108,7 @@ def test_a_late_grant_that_is_picked_up_brings_no_old_record_back(etcd_cluster):
         two = await c.boot("node-2")
         cleans = CleanReleases(one.store, None, None)
         await mount_and_umount(two, "a")
-        cleans.granted(unused := await one.must_take("a"))
+        cleans.on_grant(unused := await one.must_take("a"))
         await (await kept_back(one, cleans.release(unused.leases[0], unused=True)))()
         await two.give((await two.must_take("a")).token, "a")
         await (await kept_back(one, one.take("a")))()
@@ -124,7 +124,7 @@ def test_a_takeover_ignores_a_record_that_an_older_version_left_beside_its_lease
         one = await c.boot("node-1")
         two = await c.boot("node-2")
         await one.must_take("a")
-        left = put(Layout(c.cluster).clean(ResourceId("a")), write_value(record("a").written()))
+        left = put(KeyLayout(c.cluster).clean_release(ResourceId("a")), write_value(record("a").as_json()))
         await Etcd(one.client).write([], [left], budget_s=30)
         await two.store.fence_confirm("node-1", one.holder.boot_id, "root", force=True)
         assert not (await two.must_take("a")).clean_before

@@ -21,7 +21,7 @@ from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.node import machine
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.etcd.session import EtcdSession
 from tools.lab.servers.backups import Backup
 from tools.lab.servers.etcd import EtcdServer
@@ -49,7 +49,7 @@ class Boot:
     def __init__(self, url: str, cluster: str, place: Path, boot_id: str) -> None:
         give_uuid(place, "node-1")
         found = machine.Machine(Holder("node-1", boot_id, "s"), place, place)
-        found.remember()
+        found.record_boot()
         self.me, self.place, self.client = found.holder, place, EtcdClient([url], per_try_s=10)
         self.session = EtcdSession(self.client, cluster, self.me, ttl_s=600)
         self.store = make_etcd_store(self.client, cluster, self.me, session=lambda: self.session.facts, ttl_s=600)
@@ -61,7 +61,7 @@ class Boot:
 
     async def count(self, count: int) -> None:
         machine.write_count(self.place, self.me.boot_id, count)
-        _, revision = await self.session.counts.last(self.me.boot_id)
+        _, revision = await self.session.counts.read_count(self.me.boot_id)
         assert await self.session.counts.write(self.me, self.session.facts, count, revision)
 
     async def end(self) -> None:
@@ -90,7 +90,7 @@ def test_only_a_disk_with_the_last_count_frees_a_boot(etcd_cluster: Cluster, tmp
         if "only the disk" in case:
             machine.write_count(tmp_path, "first", 640)
         elif "record" in case:
-            await Etcd(first.client).write([], [put(Layout(c.cluster).count("first"), b"{")], budget_s=30)
+            await Etcd(first.client).write([], [put(KeyLayout(c.cluster).count("first"), b"{")], budget_s=30)
         elif "without" in case:
             file.unlink()
         elif not frees:
@@ -112,10 +112,10 @@ def test_a_count_needs_its_session_and_goes_with_a_retired_node(etcd_cluster: Cl
         await boot.store.publish(frozenset("a"), "p")
         await boot.count(40)
         await boot.session.end(budget_s=30)
-        count, revision = await boot.session.counts.last("first")
+        count, revision = await boot.session.counts.read_count("first")
         assert count == 40 and not await boot.session.counts.write(boot.me, ended, 340, revision)
         await other.store.retire("node-1")
-        assert await boot.session.counts.last("first") == (None, 0)
+        assert await boot.session.counts.read_count("first") == (None, 0)
         await boot.end()
 
     play(etcd_cluster, scenario)
@@ -123,7 +123,7 @@ def test_a_count_needs_its_session_and_goes_with_a_retired_node(etcd_cluster: Cl
 
 def test_the_stored_counts_are_read(tmp_path: Path) -> None:
     give_uuid(tmp_path, "node-1")
-    machine.Machine(Holder("node-1", "b", ""), tmp_path, tmp_path).remember()
+    machine.Machine(Holder("node-1", "b", ""), tmp_path, tmp_path).record_boot()
     (tmp_path / "boot-counts.json").write_text('{"version": 1, "counts": {"b": 340, "a": 41}}\n')
     assert machine.Machine(Holder("node-1", "c", ""), tmp_path, tmp_path).holder.counts == (("b", 340), ("a", 41))
 
@@ -151,7 +151,7 @@ def test_a_restored_etcd_strands_no_boot_that_it_has_forgotten_to_be_over(server
 def has_counted(cluster: Cluster, node: WholeMachine) -> bool:
     async def read() -> bool:
         client = EtcdClient([str(cluster.where)], per_try_s=10)
-        key = Layout(cluster.cluster.replace("/", "-")).count(node.boot_id)
+        key = KeyLayout(cluster.cluster.replace("/", "-")).count(node.boot_id)
         found = await Etcd(client).read([get_prefix(key)], budget_s=30)
         await client.close()
         return any(found.ranges)

@@ -15,19 +15,19 @@ from lab_waiting import LONG_S
 from test_peer_states import LUN, Whole
 
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
-from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.disk_facts import PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Denied, Holder, Liveness
-from enforcer.stores.claims import all_readable
+from enforcer.stores.claims import require_readable
 from enforcer.stores.etcd.connection.api import Etcd, delete, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.records import Layout, write_seen
-from enforcer.stores.interface import look_nearby
+from enforcer.stores.etcd.records import KeyLayout, write_seen
+from enforcer.stores.interface import read_nearby_snapshot
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 from tools.lab import pace
 
-TOLD = Published(frozenset("abc"), uses=frozenset({UnleasedUse(ResourceId("b"), system=False)})).entries()
+TOLD = PublishedFacts(frozenset("abc"), uses=frozenset({UnleasedUse(ResourceId("b"), system=False)})).entries()
 
 
 async def write(cluster, *ops):
@@ -47,7 +47,7 @@ async def two_nodes(c):
 
 async def damage_list(c, node):
     if c.kind == "etcd":
-        await write(c, put(Layout(c.cluster).seen("node-1"), b"[" * 99_999))
+        await write(c, put(KeyLayout(c.cluster).seen("node-1"), b"[" * 99_999))
     elif c.kind == "kubernetes":
         c.admin("PATCH", "nodedisks/node-1", {"spec": {"luns": [[7]]}})
     elif c.kind == "external":
@@ -65,16 +65,16 @@ async def damage_list(c, node):
 def test_an_unreadable_list_of_disks_ends_neither_a_lease_nor_a_use(cluster):
     async def scenario(c):
         def against(uses, name):
-            return uses.against([ResourceId(name)], Mode.EX, LONG_S, granted=True)
+            return uses.check([ResourceId(name)], Mode.EX, LONG_S, granted=True)
 
         one, two = await two_nodes(c)
         running, started = (PeerUses(two.store, two.holder, SimpleNamespace(alone=False)) for _ in range(2))
-        running.learn(await two.store.nodes(), boot_ns())
+        running.update(await two.store.nodes(), boot_ns())
         await damage_list(c, one)
-        for nodes in (await two.store.nodes(), await (await look_nearby(two.store)).nodes()):
+        for nodes in (await two.store.nodes(), await (await read_nearby_snapshot(two.store)).nodes()):
             assert {x.holder: x.luns_unknown for x in nodes} == {one.holder: True, two.holder: False}
         for uses in (running, started):
-            uses.learn(nodes, boot_ns())
+            uses.update(nodes, boot_ns())
             await until(lambda uses=uses: against(uses, "b"))
         assert bool(await against(running, "c")) == (c.kind != "kubernetes"), "it may have begun another use"
         assert isinstance(await two.take("a"), Denied)
@@ -89,7 +89,7 @@ def test_an_unreadable_list_of_disks_ends_neither_a_lease_nor_a_use(cluster):
 @pytest.mark.parametrize("cluster", ["etcd", "kubernetes"], indirect=True)
 def test_an_unreadable_session_or_lease_counts_as_live(cluster):
     async def scenario(c):
-        (one, two), layout = await two_nodes(c), Layout(c.cluster)
+        (one, two), layout = await two_nodes(c), KeyLayout(c.cluster)
         await one.crash()
         lease = layout.resource(ResourceId("a"), "node-1")
         for key, path in ((layout.node("node-1"), "nodesessions/node-1"), (lease, "diskleases/a")):
@@ -97,7 +97,7 @@ def test_an_unreadable_session_or_lease_counts_as_live(cluster):
                 await write(c, put(key, b'{"v":2}'))
             else:
                 c.admin("PATCH", path, {"spec": {"v": 2}})
-            await look_nearby(two.store)
+            await read_nearby_snapshot(two.store)
             assert {(x.lease.resource.lun, x.liveness) for x in await two.store.leases()} == {("a", Liveness.LIVE)}
             assert [x.holder.node for x in await two.store.nodes() if x.damaged] == ["node-1"]
             with pytest.raises(EnforcerError, match="cannot be read"):
@@ -107,17 +107,17 @@ def test_an_unreadable_session_or_lease_counts_as_live(cluster):
             assert isinstance(await two.take("a"), Denied)
         await two.must_take("c")
         with pytest.raises(EnforcerError, match="the lease of a cannot be read"):
-            all_readable(await two.store.leases())
+            require_readable(await two.store.leases())
 
     play(cluster, scenario)
 
 
 @pytest.mark.thorough
 def test_a_daemon_goes_on_beside_a_peer_whose_records_are_all_malformed(etcd_cluster, tmp_path):
-    one, layout = Whole(etcd_cluster, 1, tmp_path), Layout(etcd_cluster.cluster.replace("/", "-"))
-    keys = [each("node-2") for each in (layout.node, layout.seen, layout.conflict, layout.join, layout.turn)]
+    one, layout = Whole(etcd_cluster, 1, tmp_path), KeyLayout(etcd_cluster.cluster.replace("/", "-"))
+    keys = [each("node-2") for each in (layout.node, layout.seen, layout.conflict, layout.join, layout.last_grant)]
     keys += [layout.fence("node-2", "b"), layout.resource(ResourceId("x"), "node-2"), layout.mounts + "node-2"]
-    keys += [layout.seens + "a/b", layout.seen("node-1")]
+    keys += [layout.seen_records + "a/b", layout.seen("node-1")]
     seen = write_seen(Holder("node-2", "b", "s"), frozenset({LUN, "about-names:" + "9" * 5000}), "digest")
     asyncio.run(write(etcd_cluster, put(layout.seen("node-2"), seen), put(layout.join("node-2"), b"")))
     with ExitStack() as stack:
@@ -145,11 +145,11 @@ def test_a_daemon_goes_on_beside_a_peer_whose_records_are_all_malformed(etcd_clu
 def test_the_refusal_for_a_dead_node_with_an_unreadable_list_ends_by_its_remedy(etcd_cluster):
     async def scenario(c):
         def against():
-            return uses.against([ResourceId("a")], Mode.EX, LONG_S, granted=True)
+            return uses.check([ResourceId("a")], Mode.EX, LONG_S, granted=True)
 
         one, two = await two_nodes(c)
         await one.crash()
-        await write(c, delete(Layout(c.cluster).node("node-1")))
+        await write(c, delete(KeyLayout(c.cluster).node("node-1")))
         await damage_list(c, one)
         uses = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         assert await against()
@@ -164,7 +164,7 @@ def test_the_refusal_for_a_dead_node_with_an_unreadable_list_ends_by_its_remedy(
 
 def test_a_malformed_key_of_a_lease_blocks_its_lun_and_is_named_as_a_damaged_fencing_is(etcd_cluster):
     async def scenario(c):
-        (_, two), layout = await two_nodes(c), Layout(c.cluster)
+        (_, two), layout = await two_nodes(c), KeyLayout(c.cluster)
         keys = {layout.resources + "c/node-1", layout.fence("node-1", "earlier")}
         await write(c, *(put(key, b"x") for key in keys))
         assert {x.damaged for x in await two.store.nodes()} == {"", *keys}

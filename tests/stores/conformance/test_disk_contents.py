@@ -9,23 +9,23 @@ from lab_asking import play
 from lab_cluster import until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.claims.signs import Signs
-from enforcer.daemon.contents.comparer import Comparer
-from enforcer.daemon.contents.lifetimes import Lifetimes
+from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.contents.comparer import DiskComparer
+from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
-from enforcer.daemon.contents.stored import RecordFile
+from enforcer.daemon.contents.stored import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.health.coverage import Coverage
-from enforcer.daemon.health.report import Report
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.daemon.reconcile.neighbours import Neighbours
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.health.coverage import PolicyCoverage
+from enforcer.daemon.health.report import HealthReport
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.reconcile.neighbours import NeighbourExchange
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
-from enforcer.stores.interface import TellsNearby
+from enforcer.stores.interface import TakesNearbySnapshots
 from tools.rig import labels
 from tools.rig.disks import SIZE, Disks
 from tools.rig.leases import no_outdated_stacks
@@ -53,23 +53,25 @@ class Guest:
             alone=False,
             outdated=no_outdated_stacks(),
         )
-        devices.scanner.rescan()
-        own = OwnDisks(devices, policy, Uses(tables, disks), disks)
-        tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
-        file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)
-        lifetimes = Lifetimes(node.holder.boot_id, tracked, signs, store.fences, own.sharers, has_pods=nearby)
-        self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
-        report = Report(
+        devices.scanner.initial_scan()
+        own = OwnDisks(devices, policy, UseCounts(tables, disks), disks)
+        tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TakesNearbySnapshots)
+        file, signs = ComparisonFile(root / "file"), MobilityScanner(devices, disks, AsyncMock(return_value=()), tuple)
+        lifetimes = ClaimLifetimes(node.holder.boot_id, tracked, signs, store.fences, own.sharers, has_pods=nearby)
+        self.comparer = DiskComparer(
+            here, devices, own, tracked, file, StoreHealth(), lifetimes=lifetimes, nearby=nearby
+        )
+        report = HealthReport(
             node.holder,
             policy,
-            Coverage(devices, policy, knows_all=not nearby),
+            PolicyCoverage(devices, policy, knows_all=not nearby),
             dict,
             tuple,
             "",
             warnings=list,
             agents=(),
         )
-        self._neighbours = Neighbours(
+        self._neighbours = NeighbourExchange(
             store,
             devices,
             policy,
@@ -96,15 +98,15 @@ class Guest:
 
     async def round(self):
         """Return the doubt that is left."""
-        await self.comparer.choose(await self._neighbours.look())
+        await self.comparer.choose(await self._neighbours.take_snapshot())
         await self._neighbours.publish()
-        await self._neighbours.learn(await self._neighbours.look())
-        return await self.comparer.doubt(self.disk.device)
+        await self._neighbours.learn(await self._neighbours.take_snapshot())
+        return await self.comparer.uncertainty(self.disk.device)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
-def test_two_nodes_name_their_disk_a_copy_stays_private_and_a_dead_owner_is_in_the_way(cluster, tmp_path):
+def test_two_nodes_name_their_disk_a_copy_stays_private_and_a_dead_owner_is_a_blocker(cluster, tmp_path):
     async def scenario(c):
         async def settled(*guests):
             return not any(await asyncio.gather(*(each.round() for each in guests)))
@@ -122,7 +124,7 @@ def test_two_nodes_name_their_disk_a_copy_stays_private_and_a_dead_owner_is_in_t
         assert [each.disk.guarding.guarded for each in (one, two, copy)] == [True, True, False]
         await nodes[2].crash()
         await until(lambda: is_refused(late, "node-2"))
-        if isinstance(nodes[3].store, TellsNearby):  # there it may be a pod's disk
+        if isinstance(nodes[3].store, TakesNearbySnapshots):  # there it may be a pod's disk
             await nodes[3].store.fence_confirm("node-2", nodes[2].holder.boot_id, "a test", force=True)
             await until(lambda: settled(one, two, late))
 

@@ -9,7 +9,7 @@ from lab_cluster import Cluster
 
 from enforcer.model.disks import extents
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.lease import Claim, Granted, Handover, Standing
+from enforcer.model.lease import Claim, Granted, Handover, LeaseStatus
 
 TO_TWO = Handover("node-2", "boot-of-node-2", "qemu:100")
 
@@ -23,7 +23,7 @@ def store(cluster):
 async def gets(node, name, sectors="", mode=Mode.EX, handover=None):
     claim = Claim(ResourceId.parse(name), mode, extents.parse(sectors), handover)
     answer = await node.store.acquire(frozenset({claim}), {"comm": "test"}, budget_s=60)
-    assert isinstance(answer, Granted) or answer.standing is Standing.ELSEWHERE, answer
+    assert isinstance(answer, Granted) or answer.standing is LeaseStatus.ELSEWHERE, answer
     return answer.token if isinstance(answer, Granted) else 0
 
 
@@ -94,7 +94,7 @@ def test_only_the_heir_gets_a_lease_beside_the_source(store):
     play(store, scenario)
 
 
-def test_a_peer_of_schema_1_hears_of_no_sectors(tmp_path):
+def test_a_peer_of_schema_1_receives_no_sectors(tmp_path):
     async def scenario(c):
         node = await c.boot("node-1")
         assert await gets(node, "a/p1", "100+10")

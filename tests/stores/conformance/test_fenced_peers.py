@@ -19,7 +19,7 @@ from test_peer_states import LUN, Whole, stack  # noqa: F401, a fixture
 
 from enforcer.cli.planning import this_node
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from tools.lab import pace
 
 pytestmark = pytest.mark.thorough
@@ -92,11 +92,13 @@ def test_a_disk_that_both_refuse_is_leased_while_the_other_node_is_fenced(cluste
     one.mounts_under_a_lease()
     one.until(lambda: ("lun-without-rule", LUN) not in one.findings(), "the end of the finding")
     assert answer("who", socket=one.socket)["devices"][0]["only_fenced"]
-    looked = this_node.look(one.socket, one.place / "root")
+    looked = this_node.scan(one.socket, one.place / "root")
     (device,) = looked.devices
     assert (
         "only fenced"
-        in guards(parse.load([one.place / "policy.d"]), device, Facts(looked.judged[str(device.dev)])).reason
+        in decide_guard(
+            parse.load([one.place / "policy.d"]), device, PolicyFacts(looked.judged[str(device.dev)])
+        ).reason
     )
 
     two.boot("second")

@@ -9,26 +9,26 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, until
 
-from enforcer.daemon.control.events import Event, News
-from enforcer.daemon.fencing.node_news import NodeNews
+from enforcer.daemon.control.events import Event, EventPublisher
+from enforcer.daemon.fencing.node_news import NodeEvents
 from enforcer.model.lease import Granted, Liveness
 
 
-def test_a_takeover_is_told_by_who_looks_on(cluster: Cluster) -> None:
+def test_a_takeover_is_reported_by_an_observing_node(cluster: Cluster) -> None:
     if cluster.kind == "sqlite":
         pytest.skip("it serves one node, so nobody looks on")
 
     async def scenario(c: Cluster) -> None:
         looks, lost, takes = [await c.boot(name) for name in ("node-1", "node-2", "node-3")]
-        news, told = News("node-1"), list[Event]()
+        news, told = EventPublisher("node-1"), list[Event]()
 
         async def take(event: Event) -> None:
             told.append(event)
 
         listening = asyncio.ensure_future(news.stream({}, take, asyncio.get_running_loop().create_future()))
-        hears = NodeNews(news, looks.store)
+        hears = NodeEvents(news, looks.store)
         await lost.must_take("a")
-        await hears.hear(await looks.store.leases())
+        await hears.on_leases(await looks.store.leases())
         await lost.crash()
 
         async def is_gone() -> bool:
@@ -36,10 +36,10 @@ def test_a_takeover_is_told_by_who_looks_on(cluster: Cluster) -> None:
             return held.liveness is not Liveness.LIVE
 
         await until(is_gone)
-        await hears.hear(await looks.store.leases())
+        await hears.on_leases(await looks.store.leases())
         await looks.store.fence_confirm("node-2", lost.holder.boot_id, "test")
         assert isinstance(await takes.take("a"), Granted)
-        await hears.hear(await looks.store.leases())
+        await hears.on_leases(await looks.store.leases())
 
         async def all_told() -> bool:
             return len(told) >= 3

@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 from lab_asking import play
 
-from enforcer.daemon.leases.grant.joint_grants import MOST_LEASES
+from enforcer.daemon.leases.grant.joint_grants import MAX_LEASES
 from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Denied, Granted, Standing
+from enforcer.model.lease import Claim, Denied, Granted, LeaseStatus
 from enforcer.util.errors import LeaseLost
 
 shared = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
@@ -62,7 +62,7 @@ async def tokens(node, *numbers):
 
 async def refusers(node, *numbers):
     answer = await ask(node, *numbers)
-    assert isinstance(answer, Denied) and answer.standing is Standing.ELSEWHERE, answer
+    assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
     return sorted((held.lease.resource, held.lease.holder.node) for held in answer.blocking)
 
 
@@ -139,7 +139,7 @@ def test_a_wrong_token_in_a_joint_release_keeps_only_its_own_lease(cluster):
         ours = await tokens(one, 0, 1) | await tokens(one, 2)
         told = {**ours, 1: ours[2]}  # right for another lease of the call
         with pytest.raises(LeaseLost) as lost:
-            await one.store.release_all([record(n).under(token) for n, token in told.items()])
+            await one.store.release_all([record(n).to_release(token) for n, token in told.items()])
         assert [n for n in ours if str(volume(n)) in str(lost.value)] == [1]
         assert await holders(two) == {volume(1): "node-1"}
         assert set((await take(two, 0, 2)).clean_before) == {record(0), record(2)}
@@ -153,9 +153,9 @@ def test_a_wrong_token_in_a_joint_release_keeps_only_its_own_lease(cluster):
 def test_a_joint_grant_leaves_the_clean_records_of_other_volumes(cluster):
     async def scenario(c):
         one, two = await c.boot("node-1"), await c.boot("node-2")
-        ours = await tokens(one, *range(MOST_LEASES + 1))
-        await one.store.release_all([record(n).under(token) for n, token in ours.items()])
-        assert set((await take(two, *range(MOST_LEASES))).clean_before) == set(map(record, range(MOST_LEASES)))
-        assert (await take(two, MOST_LEASES)).clean_before == (record(MOST_LEASES),)
+        ours = await tokens(one, *range(MAX_LEASES + 1))
+        await one.store.release_all([record(n).to_release(token) for n, token in ours.items()])
+        assert set((await take(two, *range(MAX_LEASES))).clean_before) == set(map(record, range(MAX_LEASES)))
+        assert (await take(two, MAX_LEASES)).clean_before == (record(MAX_LEASES),)
 
     play(cluster, scenario)

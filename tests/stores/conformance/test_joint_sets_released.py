@@ -63,7 +63,7 @@ async def old_node(c, code, place):
 
 
 @shared
-def test_each_version_keeps_the_other_out_and_gets_what_it_gives_back(cluster, code, tmp_path):
+def test_each_version_keeps_the_other_out_and_gets_what_it_releases(cluster, code, tmp_path):
     async def scenario(c):
         new = await c.boot("node-1")
         async with old_node(c, code, tmp_path / "old") as old:
@@ -73,7 +73,7 @@ def test_each_version_keeps_the_other_out_and_gets_what_it_gives_back(cluster, c
 
             keeps_records = isinstance(new.store, KeepsCleanReleases)
             if keeps_records:
-                await new.store.release_all([record(n).under(ours[n]) for n in (0, 1)])
+                await new.store.release_all([record(n).to_release(ours[n]) for n in (0, 1)])
             else:
                 for number in (0, 1):
                     await new.store.release(frozenset({volume(number)}), ours[number])

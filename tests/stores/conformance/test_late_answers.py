@@ -8,7 +8,7 @@ from lab_cluster import Cluster
 from enforcer.model.lease import Guarantee, Liveness
 from enforcer.stores.etcd import joining, snapshots
 from enforcer.stores.etcd.connection.api import Etcd
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.kubernetes import session
 from enforcer.stores.kubernetes.nodes import standing
 from enforcer.util.clock import boot_ns
@@ -54,11 +54,11 @@ def test_a_holder_is_silent_only_by_a_read_that_began_after_its_time(etcd_cluste
 @pytest.mark.parametrize(("waited_s", "stays"), [(1, True), (9, False)])
 def test_a_node_joins_again_if_two_answers_hide_a_long_absence(monkeypatch, waited_s, stays) -> None:
     clock = Clock(monkeypatch, joining)
-    node = joining.Joining(Etcd(None), Layout("c"), None, 30)
+    node = joining.JoinHandshake(Etcd(None), KeyLayout("c"), None, 30)
     for is_first in (True, False):
         began_ns = clock.ns
         clock.ns += waited_s * 10**9
-        node.reached(None, began_ns)
+        node.record_read(None, began_ns)
         node.joined |= is_first
     assert node.joined is stays
 
@@ -69,8 +69,8 @@ def test_a_late_answer_of_kubernetes_is_no_recent_renewal(cluster: Cluster, monk
         node, clock = await c.boot("node-1"), Clock(monkeypatch, session, standing)
         clock.stands_still_in(node.session._sessions, "change", 10)
         await node.session.renew(budget_s=30)
-        assert node.store.standing.reached_since_ns()
+        assert node.store.readiness.reached_since_ns()
         clock.ns += 10 * 10**9
-        assert not node.store.standing.reached_since_ns()
+        assert not node.store.readiness.reached_since_ns()
 
     play(cluster, scenario)

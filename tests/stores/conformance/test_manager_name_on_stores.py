@@ -22,7 +22,7 @@ def test_the_name_outlasts_its_boot(cluster, stack, tmp_path):  # noqa: F811
     one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
     (one.place / "run").mkdir()
     before = OwnManagerName(one.place / "run", "boot-of-node-1", lambda: None)  # of a daemon that has heard Pacemaker
-    before.hear("node-1.example.com")
+    before.on_manager_answer("node-1.example.com")
     before.entry()
     one.start(stack, ROOT)
     two.start(stack, unpacked(V0_6, tmp_path))
@@ -38,5 +38,5 @@ def test_the_name_outlasts_its_boot(cluster, stack, tmp_path):  # noqa: F811
             await cluster.close()
 
     names = ManagerNames()
-    names.learn(asyncio.run(records()))
+    names.update(asyncio.run(records()))
     assert [names.nodes(name) for name in ("node-1.example.com", "node-1", "node-2")] == [["node-1"], [], ["node-2"]]

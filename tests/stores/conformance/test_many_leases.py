@@ -65,7 +65,9 @@ def test_a_grant_takes_no_more_calls_beside_many_volumes_or_luns(cluster, calls)
             few = await grant_after_the_other_node(name, 0)
             await take(one, name, *range(100, 100 + MANY))
             for x in (await take(two, name, *range(200, 200 + 2 * MANY)))[:MANY] if "/" in name else ():
-                await two.store.release_all([CleanRelease(x.resource, "node-2", "", "clean", x.extents).under(x.token)])
+                await two.store.release_all(
+                    [CleanRelease(x.resource, "node-2", "", "clean", x.extents).to_release(x.token)]
+                )
             many = await grant_after_the_other_node(name, 3)
             assert 0 < many < few + MANY, name
 

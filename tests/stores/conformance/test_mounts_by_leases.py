@@ -8,7 +8,7 @@ from typing import Any, cast
 from lab_asking import play
 from lab_cluster import Cluster
 
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
@@ -19,7 +19,7 @@ FACTS = {"kind": "mount", "fstype": "ext4", "target": "/srv/db", "comm": "mount"
 class Nothing:
     """A node that has nothing mounted."""
 
-    def now(self) -> tuple[()]:
+    def current(self) -> tuple[()]:
         return ()
 
 
@@ -28,7 +28,7 @@ def test_what_another_node_took_a_lease_for_is_shown(cluster: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         granted = await two.store.acquire(frozenset({Claim(ResourceId("wwn-a"))}), FACTS, budget_s=60)
         assert isinstance(granted, Granted), granted
-        told = cast(Any, await ClusterMounts(one.holder, one.store, cast(Any, Nothing()), StoreState()).answer({}))
+        told = cast(Any, await ClusterMounts(one.holder, one.store, cast(Any, Nothing()), StoreHealth()).answer({}))
         (there,) = (node for node in told["nodes"] if node["node"] == "node-2")
         (mount,) = there["mounts"]
         assert there["told_by"] == "leases"

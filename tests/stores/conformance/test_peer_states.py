@@ -26,11 +26,11 @@ from released_versions import V0_3, V0_5, V0_6, unpacked
 
 from enforcer import settings
 from enforcer.daemon.offline import detached
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.install.old_store import OldStore
-from enforcer.settings.sections import Change, Identity
+from enforcer.settings.sections import ClusterChange, StoreIdentity
 from enforcer.stores.external import store as external_store
-from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.area import RecordArea
 from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.util.errors import EnforcerError, NotRunning
 from tools.lab import pace
@@ -99,7 +99,7 @@ class Whole:
 
     def findings(self) -> object:
         try:
-            return [(each["code"], each["subject"]) for each in Client(self.socket).ask("status")["findings"]]
+            return [(each["code"], each["subject"]) for each in ControlClient(self.socket).ask("status")["findings"]]
         except NotRunning as error:
             return error
 
@@ -161,7 +161,9 @@ def become_healthy(one: Whole, two: Whole) -> None:
 
 def check_before_a_move(node: Whole) -> None:
     before = settings.load(node.place / "enforcer.toml")
-    before = replace(before, change=Change(Identity(settings.StoreKind.SQLITE), Identity.of(before.store)))
+    before = replace(
+        before, change=ClusterChange(StoreIdentity(settings.StoreKind.SQLITE), StoreIdentity.of(before.store))
+    )
     with mock.patch.object(SanlockStore, "open_if_joined", return_value=False):  # as in a boot without the gate
         asyncio.run(OldStore(before, settings.parse(""), node.place / "root").check())
 
@@ -193,7 +195,7 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     two.ask("typed", "policy", "reload")
     become_healthy(one, two)
     if cluster.disk is not None:
-        area = Area(cluster.disk.device, cluster.disk.name)
+        area = RecordArea(cluster.disk.device, cluster.disk.name)
         written = area.read().sequence
         time.sleep(1)  # three rounds
         assert area.read().sequence == written, "quiet nodes take no step"
@@ -274,4 +276,4 @@ def test_a_detach_waits_for_a_store_that_is_too_slow_for_a_round(cluster, stack,
         monkeypatch.setattr(external_store, limit, 0.0)
     place = Whole(cluster, 1, tmp_path).place
     (place / "state").mkdir()
-    assert asyncio.run(detached.tell(settings.load(place / "enforcer.toml"))) == ""
+    assert asyncio.run(detached.publish_gate_off(settings.load(place / "enforcer.toml"))) == ""

@@ -7,7 +7,7 @@ from lab_asking import play
 
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Granted, Standing
+from enforcer.model.lease import Claim, Granted, LeaseStatus
 
 RAID = Pool(PoolKind.LVM, "Ab3" * 16, "vg/books")  # no pool has a longer resource
 
@@ -22,7 +22,7 @@ def test_of_two_nodes_that_ask_for_different_members_one_gets_all(cluster):
         one, two = await c.boot("node-1"), await c.boot("node-2")
         first = await asks(one, "a")
         denied = await asks(two, "b")
-        assert denied.standing is Standing.ELSEWHERE and "LVM RAID vg/books" in denied.reason, denied
+        assert denied.standing is LeaseStatus.ELSEWHERE and "LVM RAID vg/books" in denied.reason, denied
         second = await asks(one, "b")
         assert isinstance(second, Granted) and second.token > first.token
         stored = [held.lease for held in await two.store.leases()]

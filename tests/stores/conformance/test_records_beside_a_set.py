@@ -6,12 +6,12 @@ from __future__ import annotations
 import pytest
 from lab_asking import play
 
-from enforcer.daemon.leases.grant.joint_grants import MOST_LEASES
+from enforcer.daemon.leases.grant.joint_grants import MAX_LEASES
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim
 
-CLAIMS = [Claim(ResourceId("a", (f"lv-{n}",)), extents=((100 * n, 100),)) for n in range(MOST_LEASES + 3)]
+CLAIMS = [Claim(ResourceId("a", (f"lv-{n}",)), extents=((100 * n, 100),)) for n in range(MAX_LEASES + 3)]
 
 
 def record(claim: Claim) -> CleanRelease:
@@ -23,10 +23,10 @@ def test_each_grant_of_a_burst_gets_the_records_of_its_volumes(cluster):
     async def scenario(c):
         one, two = await c.boot("node-1"), await c.boot("node-2")
         token = (await one.store.acquire(frozenset(CLAIMS), {}, budget_s=60)).token
-        await one.store.release_all([record(claim).under(token) for claim in CLAIMS])
-        for some in CLAIMS[:MOST_LEASES], CLAIMS[MOST_LEASES:]:
+        await one.store.release_all([record(claim).to_release(token) for claim in CLAIMS])
+        for some in CLAIMS[:MAX_LEASES], CLAIMS[MAX_LEASES:]:
             granted = await two.store.acquire(frozenset(some), {}, budget_s=60)
             assert set(granted.clean_before) == set(map(record, some))
-        assert not await two.store.clear_clean([claim.resource for claim in CLAIMS])
+        assert not await two.store.clear_clean_releases([claim.resource for claim in CLAIMS])
 
     play(cluster, scenario)

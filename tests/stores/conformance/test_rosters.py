@@ -11,7 +11,7 @@ from lab_asking import play
 from lab_cluster import until
 
 from enforcer.model.lease import Denied, Guarantee, Liveness
-from enforcer.model.reservations.roster import Member, Role, Roster, boot_of
+from enforcer.model.reservations.roster import Roster, RosterMember, RosterRole, boot_of
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 
 pytestmark = pytest.mark.parametrize("cluster", ["etcd", "sanlock"], indirect=True)
@@ -24,12 +24,12 @@ def store(cluster):
     return cluster
 
 
-def member(node, key=1, role=Role.WRITER):
-    return Member(*boot_of(node.holder), key, role)
+def member(node, key=1, role=RosterRole.WRITER):
+    return RosterMember(*boot_of(node.holder), key, role)
 
 
 async def enter(node, lun, who):
-    return await node.store.rosters().change(lun, lambda roster: roster.entering(who))
+    return await node.store.rosters().change(lun, lambda roster: roster.with_member(who))
 
 
 async def read(node, lun):
@@ -46,12 +46,15 @@ def test_every_node_reads_what_a_member_has_entered_until_it_leaves(store):
         assert await read(two, A) == Roster()
         first = replace(member(one, (1 << 64) - 1), initiators=("iqn.2026-01.test:one",), aborts=2)
         assert await enter(one, A, first) == Roster((first,))
-        await enter(two, A, member(two, 2, Role.IDLE))
+        await enter(two, A, member(two, 2, RosterRole.IDLE))
         await enter(two, B, member(two, 3))
-        assert await one.store.rosters().all() == {A: (first, member(two, 2, Role.IDLE)), B: (member(two, 3),)}
+        assert await one.store.rosters().read_all() == {
+            A: (first, member(two, 2, RosterRole.IDLE)),
+            B: (member(two, 3),),
+        }
         assert await one.store.last_grants() == {}, "a roster is no grant"
         await two.store.rosters().change(B, lambda roster: roster.without(boot_of(two.holder)))
-        assert list(await one.store.rosters().all()) == [A]
+        assert list(await one.store.rosters().read_all()) == [A]
 
     play(store, scenario)
 
@@ -70,7 +73,7 @@ def test_a_roster_shows_all_leases_of_its_lun_and_no_others(store):
 def test_changes_at_the_same_time_lose_nothing(store):
     def counted(roster):
         (found,) = roster.members
-        return roster.entering(replace(found, aborts=found.aborts + 1))
+        return roster.with_member(replace(found, aborts=found.aborts + 1))
 
     async def scenario(cluster):
         one, two = await cluster.boot("node-1"), await cluster.boot("node-2")
@@ -86,7 +89,7 @@ def test_changes_at_the_same_time_lose_nothing(store):
     play(store, scenario)
 
 
-def test_the_lease_of_a_lost_holder_is_in_the_way_until_a_change_removes_it(store):
+def test_the_lease_of_a_lost_holder_blocks_until_a_change_removes_it(store):
     async def scenario(cluster):
         one, two = await cluster.boot("node-1"), await cluster.boot("node-2")
         first = await one.must_take(A)
@@ -97,8 +100,8 @@ def test_the_lease_of_a_lost_holder_is_in_the_way_until_a_change_removes_it(stor
         await until(lambda: has_liveness(two, A, Liveness.PREEMPTIBLE))
         refused = await two.take(A)
         assert isinstance(refused, Denied) and [held.liveness for held in refused.blocking] == [Liveness.PREEMPTIBLE]
-        evicted = member(one, role=Role.EVICTED)
-        await two.store.rosters().change(A, lambda roster: roster.entering(evicted).freeing(roster.leases))
+        evicted = member(one, role=RosterRole.EVICTED)
+        await two.store.rosters().change(A, lambda roster: roster.with_member(evicted).without_leases(roster.leases))
         taken = await two.must_take(A)
         assert taken.token > first.token and taken.fresh
         assert (await read(two, A)).members == (evicted,)
@@ -111,7 +114,7 @@ def test_a_holder_learns_that_its_lease_was_removed(store):
     async def scenario(cluster):
         one, two = await cluster.boot("node-1"), await cluster.boot("node-2")
         first = await one.must_take(A)
-        await two.store.rosters().change(A, lambda roster: roster.freeing(roster.leases))
+        await two.store.rosters().change(A, lambda roster: roster.without_leases(roster.leases))
         assert (await read(one, A)).leases == ()
         with pytest.raises(LeaseLost):
             await one.give(first.token, A)
@@ -143,10 +146,10 @@ def test_a_lowered_guarantee_keeps_its_token_and_never_rises_again(store):
 def test_a_boot_that_only_a_roster_names_can_be_confirmed_fenced_and_is_no_member_then(store):
     async def scenario(cluster):
         one = await cluster.boot("node-1")
-        await enter(one, A, Member("node-9", "boot-9", 9, Role.EVICTED))
+        await enter(one, A, RosterMember("node-9", "boot-9", 9, RosterRole.EVICTED))
         await enter(one, A, member(one))
         await one.store.fence_confirm("node-9", "boot-9", "root")
-        assert await one.store.rosters().all() == {A: (member(one),)}
+        assert await one.store.rosters().read_all() == {A: (member(one),)}
         assert (await read(one, A)).members == (member(one),)
 
     play(store, scenario)

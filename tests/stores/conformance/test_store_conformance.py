@@ -12,22 +12,22 @@ from lab_cluster import Cluster
 
 from enforcer.daemon.checks.mark_peers import peers_in
 from enforcer.model import node_state
-from enforcer.model.disks.disk_facts import DiskFacts, Published, read
+from enforcer.model.disks.disk_facts import DiskFacts, PublishedFacts, read
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 from enforcer.model.lease_names import name_of, resource_of
-from enforcer.model.node_state import Guard, LunGuard, NodeState
+from enforcer.model.node_state import GuardLevel, LunGuard, NodeState
 from enforcer.util.errors import EnforcerError, LeaseLost
 
 
-def test_of_many_who_race_for_one_resource_exactly_one_wins(cluster: Cluster) -> None:
+def test_of_many_nodes_that_race_for_one_resource_exactly_one_wins(cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         nodes = [await c.boot(f"node-{n}") for n in range(8)]
         for round_ in range(5):
             answers = await asyncio.gather(*(node.take(f"lun-{round_}") for node in nodes))
             assert sum(isinstance(a, Granted) for a in answers) == 1
             refused = [a for a in answers if isinstance(a, Denied)]
-            assert all(a.standing is Standing.ELSEWHERE and len(a.blocking) == 1 for a in refused), refused
+            assert all(a.standing is LeaseStatus.ELSEWHERE and len(a.blocking) == 1 for a in refused), refused
 
     play(cluster, scenario)
 
@@ -157,7 +157,7 @@ def test_a_stale_token_releases_nothing(cluster: Cluster) -> None:
     play(cluster, scenario)
 
 
-def test_who_shows_holder_mode_token_and_facts_and_strange_names_survive(cluster: Cluster) -> None:
+def test_the_lease_listing_shows_holder_mode_token_and_facts_and_strange_names_survive(cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         node = await c.boot("knoten/ä %2F")
         granted = await node.must_take("lun%2F é/p 1/..", "other")
@@ -179,29 +179,29 @@ def test_what_a_node_says_of_its_disks_reaches_the_others_whole(cluster: Cluster
         one = await c.boot("node-1")
         luns = frozenset(f"wwn-0x5000c500{number:08x}" for number in range(400))
         disks = dict.fromkeys(luns, DiskFacts(1 << 40, "QEMU_HARDDISK"))
-        said = Published(luns, frozenset({"scsi-ACME_DISK_1"}), disks)
+        said = PublishedFacts(luns, frozenset({"scsi-ACME_DISK_1"}), disks)
         await one.store.publish(said.entries(), "digest")
         reader = one if c.kind == "sqlite" else await c.boot("node-2")
         (heard,) = [read(r.luns) for r in await reader.store.nodes() if r.holder == one.holder]
-        assert (heard.luns, heard.former, heard.older) == (luns, said.former, False)
+        assert (heard.luns, heard.former, heard.has_older_naming) == (luns, said.former, False)
         assert 50 < len(heard.disks) < 400, "as many as all nodes together have room for"
         assert heard.disks.items() <= disks.items()
 
     play(cluster, scenario)
 
 
-def test_the_others_can_tell_whose_a_mark_is_and_that_its_owner_enforces(cluster: Cluster) -> None:
+def test_the_others_can_identify_a_marks_node_and_that_it_enforces(cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         one = await c.boot("node-1")
-        state = NodeState(one.holder.boot_id, guards={"a": LunGuard(Guard.ENFORCE)})
+        state = NodeState(one.holder.boot_id, guards={"a": LunGuard(GuardLevel.ENFORCE)})
         names = {"host": "db1.example.org", "system_id": "7" * 32}
-        said = Published(frozenset("a"), state=node_state.write(state, "a"), unleased=frozenset(), **names)
+        said = PublishedFacts(frozenset("a"), state=node_state.write(state, "a"), unleased=frozenset(), **names)
         await one.store.nodes()  # an external store needs a look to know that the state fits
         await one.store.publish(said.entries(), "digest")
         reader = one if c.kind == "sqlite" else await c.boot("node-2")
         (peer,) = peers_in(await reader.store.nodes(), "node-2")
         assert peer.names == {"node-1", said.host, said.system_id}
-        assert not peer.doubt([ResourceId("a")]) and peer.doubt([ResourceId("b")])
+        assert not peer.unleased_use_reason([ResourceId("a")]) and peer.unleased_use_reason([ResourceId("b")])
 
     play(cluster, scenario)
 
@@ -281,7 +281,7 @@ def test_an_empty_wish_is_no_permit(cluster: Cluster) -> None:
         node = await c.boot("node-1")
         answer = await node.store.acquire(frozenset(), {}, budget_s=1)
         assert isinstance(answer, Denied)
-        assert answer.standing is Standing.UNKNOWN
+        assert answer.standing is LeaseStatus.UNKNOWN
 
     play(cluster, scenario)
 
@@ -292,7 +292,7 @@ def test_a_name_is_leased_like_a_disk_and_leaves_nothing_behind(cluster: Cluster
         vip, others = (str(resource_of(name)) for name in ("VIP büro/1 50%", "VIP büro/2 50%"))
         first = await one.must_take(vip)
         denied = await two.take(vip)
-        assert isinstance(denied, Denied) and denied.standing is Standing.ELSEWHERE
+        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE
         assert [name_of(held.lease.resource) for held in denied.blocking] == ["VIP büro/1 50%"]
         await two.must_take(others)
         await one.give(first.token, vip)

@@ -11,10 +11,10 @@ from lab_asking import play
 from lab_cluster import Cluster, Node
 
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.takeovers.lease_notes import LeaseNotes, Note
-from enforcer.daemon.takeovers.takeover_proof import taken_over
+from enforcer.daemon.takeovers.lease_notes import LeaseNote, LeaseNotes
+from enforcer.daemon.takeovers.takeover_proof import find_taken_over
 from enforcer.model.disks.resource import ResourceId
-from enforcer.stores.interface import look_nearby
+from enforcer.stores.interface import read_nearby_snapshot
 
 SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 HELD = ("a", "b/p1", "b/p2", "c")
@@ -23,13 +23,13 @@ HELD = ("a", "b/p1", "b/p2", "c")
 async def holder_of_all(c: Cluster, place: Path) -> tuple[Node, LeaseNotes]:
     node, notes = await c.boot("node-1", boot="boot-1"), LeaseNotes(place / "notes", "boot-1")
     for name in HELD:
-        notes.put(ResourceId.parse(name), Note((await node.must_take(name)).token))
+        notes.put(ResourceId.parse(name), LeaseNote((await node.must_take(name)).token))
     return node, notes
 
 
 async def proven(node: Node, notes: LeaseNotes, reader: Node | None = None) -> set[str]:
     client = LeaseClient((reader or node).store, node.holder, lambda: None, multi_attached=None)
-    return set(map(str, await taken_over(client, notes, list(notes.leases))))
+    return set(map(str, await find_taken_over(client, notes, list(notes.leases))))
 
 
 async def give_back(node: Node, name: str) -> None:
@@ -60,7 +60,7 @@ def test_it_names_what_a_copy_of_the_machine_has_freed_and_used(cluster: Cluster
         assert len(await copy.store.forget_old_boots()) == len(HELD)
         await give_back(copy, "a")
         if c.kind == "kubernetes":  # it keeps no trace of the grant
-            await look_nearby(original.store)  # and the original does not take the store for a restored one
+            await read_nearby_snapshot(original.store)  # and the original does not take the store for a restored one
             assert await proven(original, notes) == {*HELD}
             await copy.must_take("a")
         else:  # the lab has closed the original's connection to some stores

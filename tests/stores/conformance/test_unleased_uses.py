@@ -11,7 +11,7 @@ from lab_cluster import until
 from lab_waiting import LONG_S
 
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
-from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.disk_facts import PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
 
 
@@ -19,13 +19,13 @@ from enforcer.model.disks.resource import Mode, ResourceId
 def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
     async def scenario(c):
         async def against(name, mode=Mode.EX):
-            return await peers.against([ResourceId.parse(name)], mode, LONG_S, granted=True)
+            return await peers.check([ResourceId.parse(name)], mode, LONG_S, granted=True)
 
         one, two = await c.boot("node-1"), await c.boot("node-2")
         uses = frozenset(
             {UnleasedUse(ResourceId.parse("a/p1"), system=True), UnleasedUse(ResourceId("b"), system=False)}
         )
-        await one.store.publish(Published(frozenset(), uses=uses).entries(), "digest")
+        await one.store.publish(PublishedFacts(frozenset(), uses=uses).entries(), "digest")
         peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         await until(lambda: against("a"))  # an API server answers from its cache
         for name in ("a", "a/p1", "b/p1"):
@@ -45,17 +45,17 @@ def test_a_node_before_0_6_refuses_what_it_lists_only_while_it_is_live_and_not_f
     async def scenario(c):
         async def against(name, *, live=True):
             """The round has seen that node live. A refusal goes by a new read."""
-            peers.learn(records := await two.store.nodes(), 0)
+            peers.update(records := await two.store.nodes(), 0)
             now = records if live else tuple(replace(each, live=False) for each in records)
             with patch.object(two.store, "nodes", AsyncMock(return_value=now)):
-                return await peers.against([ResourceId.parse(name)], Mode.CW, LONG_S, granted=False)
+                return await peers.check([ResourceId.parse(name)], Mode.CW, LONG_S, granted=False)
 
         one, two = await c.boot("node-1"), await c.boot("node-2")
         peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         for version in ("0.6.0", "0.10.0", "1.0.0", ""):
-            await one.store.publish(Published(frozenset({"a"}), version=version).entries(), "digest")
+            await one.store.publish(PublishedFacts(frozenset({"a"}), version=version).entries(), "digest")
             assert not await against("a")
-        for entries in (frozenset({"a"}), Published(frozenset({"a"}), version="0.5.0").entries()):
+        for entries in (frozenset({"a"}), PublishedFacts(frozenset({"a"}), version="0.5.0").entries()):
             await one.store.publish(entries, "digest")
             denied = await against("a/p1")
             assert "upgrade all nodes to 0.6.0 first" in denied.remedy

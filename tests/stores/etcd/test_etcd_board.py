@@ -12,47 +12,50 @@ from lab_cluster import Cluster, EtcdServer
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder
 from enforcer.stores.board import DoubleUse
-from enforcer.stores.etcd.board import EtcdBoard
+from enforcer.stores.etcd.board import EtcdConflictBoard
 from enforcer.stores.etcd.connection.api import Etcd, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 TWO = Holder("node-2", "boot-2", "s")
 USE = DoubleUse("node-2", "boot-2", ResourceId("a", ("p1",)), 'sda1 is mounted at "/srv\x1b', ("node-1",))
 
 
-def test_it_stays_until_it_is_taken_back(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
+def test_it_stays_until_it_is_withdrawn(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
     async def scenario(c: Cluster) -> None:
         client = EtcdClient([etcd.url])
-        theirs, ours = EtcdBoard(client, c.cluster, TWO), EtcdBoard(client, c.cluster, Holder("node-1", "b", "s"))
-        assert await ours.read() == ()
-        await theirs.post([USE])
-        await ours.post([])
-        assert await ours.read() == await theirs.read() == (USE,), "although node-2 has no session"
-        await theirs.post([])
-        assert await ours.read() == ()
+        theirs, ours = (
+            EtcdConflictBoard(client, c.cluster, TWO),
+            EtcdConflictBoard(client, c.cluster, Holder("node-1", "b", "s")),
+        )
+        assert await ours.read_conflicts() == ()
+        await theirs.publish_conflicts([USE])
+        await ours.publish_conflicts([])
+        assert await ours.read_conflicts() == await theirs.read_conflicts() == (USE,), "although node-2 has no session"
+        await theirs.publish_conflicts([])
+        assert await ours.read_conflicts() == ()
         await client.close()
 
     play(etcd_cluster, scenario)
 
 
-def test_a_boot_that_is_over_is_believed_no_more(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
+def test_a_boot_that_is_over_is_trusted_no_more(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
     """Fenced, which may be confirmed of a node of which only this record is known; or back under another boot id."""
 
     async def scenario(c: Cluster) -> None:
         client = EtcdClient([etcd.url])
         one = await c.boot("node-1")
-        board = EtcdBoard(client, c.cluster, TWO)
-        await board.post([USE])
+        board = EtcdConflictBoard(client, c.cluster, TWO)
+        await board.publish_conflicts([USE])
         with suppress(EnforcerError):
             await one.store.fence_confirm("node-2", "boot-2", "test")
-        assert await board.read() == ()
+        assert await board.read_conflicts() == ()
         three = await c.boot("node-3")
         old = Holder("node-3", "boot-0", "s")
-        board = EtcdBoard(client, c.cluster, old)
-        await board.post([DoubleUse("node-3", "boot-0", USE.resource, USE.says, USE.holders)])
-        assert await board.read() == () and three.holder.boot_id != "boot-0"
+        board = EtcdConflictBoard(client, c.cluster, old)
+        await board.publish_conflicts([DoubleUse("node-3", "boot-0", USE.resource, USE.says, USE.holders)])
+        assert await board.read_conflicts() == () and three.holder.boot_id != "boot-0"
         await client.close()
 
     play(etcd_cluster, scenario)
@@ -62,9 +65,9 @@ def test_a_boot_that_is_over_is_believed_no_more(etcd_cluster: Cluster, etcd: Et
 def test_a_record_that_cannot_be_read_is_no_empty_one(etcd_cluster: Cluster, etcd: EtcdServer, value: bytes) -> None:
     async def scenario(c: Cluster) -> None:
         client = EtcdClient([etcd.url])
-        await Etcd(client).write([], [put(Layout(c.cluster).conflict("node-2"), value)], budget_s=2)
+        await Etcd(client).write([], [put(KeyLayout(c.cluster).conflict("node-2"), value)], budget_s=2)
         with pytest.raises(StoreUnavailable, match="cannot be read"):
-            await EtcdBoard(client, c.cluster, TWO).read()
+            await EtcdConflictBoard(client, c.cluster, TWO).read_conflicts()
         await client.close()
 
     play(etcd_cluster, scenario)

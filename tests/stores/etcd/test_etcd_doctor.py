@@ -30,7 +30,7 @@ def doctor(tmp_path: Path, capsys, monkeypatch):
     return run
 
 
-def test_it_tells_a_store_that_answers_from_one_that_does_not_and_names_an_expired_certificate(
+def test_it_distinguishes_a_store_that_answers_from_one_that_does_not_and_names_an_expired_certificate(
     doctor, tmp_path: Path
 ) -> None:
     server = EtcdServer(tmp_path, 1)
@@ -49,7 +49,7 @@ def test_it_tells_a_store_that_answers_from_one_that_does_not_and_names_an_expir
     assert f"{own} expired on 2020-01-02" in wrong["certificates"]
 
 
-def test_mistakes_are_named_by_file_and_line_and_change_the_exit_code_only_if_asked(doctor, tmp_path: Path) -> None:
+def test_errors_are_named_by_file_and_line_and_change_the_exit_code_only_if_asked(doctor, tmp_path: Path) -> None:
     policy = tmp_path / "10-site.toml"
     policy.write_text("[defaults]\nimplicit = 3\n")
     code, wrong = doctor("", policy, strict=False)

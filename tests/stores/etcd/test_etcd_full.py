@@ -13,10 +13,10 @@ from lab_tls import PASSWORD, Secured, b64, secured
 from lab_waiting import LONG_S
 from test_etcd_setup import Host
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.stores.etcd.connection.access import EtcdAccess
-from enforcer.stores.etcd.records import Layout
-from enforcer.stores.etcd.room import EtcdRoom
+from enforcer.stores.etcd.records import KeyLayout
+from enforcer.stores.etcd.room import EtcdSpaceCheck
 from enforcer.util.errors import StoreFull
 from tools.lab import debian_etcd, pace
 
@@ -46,10 +46,10 @@ def commands_in(remedy: str) -> str:
     return remedy[remedy.index("etcdctl ") :]
 
 
-def test_it_is_known_without_a_write_of_ours_and_until_there_is_room(etcd):
+def test_it_is_known_without_a_write_of_ours_and_until_there_is_space(etcd):
     async def scenario():
         access = EtcdAccess(etcd.store)
-        room = EtcdRoom(access, Layout("test-full"))
+        room = EtcdSpaceCheck(access, KeyLayout("test-full"))
         before = etcd.ask("/kv/range", {"key": b64("/")})["header"]["revision"]
         await room.check()
         assert etcd.ask("/kv/range", {"key": b64("/")})["header"]["revision"] == before
@@ -81,7 +81,7 @@ def test_it_is_known_where_only_root_gets_the_status(etcd):
 
     async def scenario():
         access = Strict(etcd.store)
-        room = EtcdRoom(access, Layout("test-full"))
+        room = EtcdSpaceCheck(access, KeyLayout("test-full"))
         await room.check()
         fill(etcd)
         with pytest.raises(StoreFull):
@@ -94,7 +94,9 @@ def test_it_is_known_where_only_root_gets_the_status(etcd):
 def test_status_has_the_finding_after_a_refusal_and_its_remedy_lets_the_mount_work(etcd, tmp_path):
     def remedies():
         return [
-            each["remedy"] for each in Client(node.socket).ask("status")["findings"] if each["code"] == "store-full"
+            each["remedy"]
+            for each in ControlClient(node.socket).ask("status")["findings"]
+            if each["code"] == "store-full"
         ]
 
     node, store = Host(tmp_path / "node", "node-1"), etcd.store

@@ -13,7 +13,7 @@ from lab_cluster import EtcdServer
 
 from enforcer.stores.etcd.connection.api import Etcd, get, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.same_cluster import FILE, LOCK, SameCluster
+from enforcer.stores.etcd.same_cluster import FILE, LOCK, VerifyingClient
 from enforcer.util.errors import StoreUnavailable
 from tools.lab.servers.etcd import EtcdServer as Members
 
@@ -21,7 +21,7 @@ from tools.lab.servers.etcd import EtcdServer as Members
 def test_a_real_etcd_is_remembered(tmp_path: Path, etcd: EtcdServer) -> None:
     async def scenario() -> None:
         for _ in range(2):
-            client = Etcd(SameCluster(EtcdClient([etcd.url]), tmp_path, "san"))
+            client = Etcd(VerifyingClient(EtcdClient([etcd.url]), tmp_path, "san"))
             await client.read([get("/x")], budget_s=2)
             await client.client.close()
 
@@ -31,13 +31,13 @@ def test_a_real_etcd_is_remembered(tmp_path: Path, etcd: EtcdServer) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {FILE, LOCK}
 
 
-def test_a_real_etcd_that_was_made_anew_has_the_same_id_and_is_not_believed(tmp_path: Path) -> None:
+def test_a_real_etcd_that_was_recreated_has_the_same_id_and_is_not_trusted(tmp_path: Path) -> None:
     place = tmp_path / "etcd"
     place.mkdir()
     server = Members(place)
 
     async def scenario() -> None:
-        client = Etcd(SameCluster(EtcdClient([server.url]), tmp_path, "san"))
+        client = Etcd(VerifyingClient(EtcdClient([server.url]), tmp_path, "san"))
         await client.write([], [put("/x", b"held")], budget_s=2)
         await client.client.close()
 

@@ -9,7 +9,7 @@ from lab_asking import play
 from lab_cluster import Cluster, Node
 from test_etcd_upgrade import OldNode, share
 
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.stores.etcd.connection.api import delete
@@ -42,7 +42,7 @@ class Own:
 
 
 def daemon(node: Node, *mounts: GuardedMount) -> ClusterMounts:
-    return ClusterMounts(node.holder, node.store, cast(Any, Own(*mounts)), StoreState())
+    return ClusterMounts(node.holder, node.store, cast(Any, Own(*mounts)), StoreHealth())
 
 
 async def told(node: ClusterMounts) -> dict[str, Any]:
@@ -56,19 +56,21 @@ def board(node: Node) -> EtcdMountBoard:
     return node.store.mount_board()
 
 
-def test_every_node_tells_what_all_have_mounted(etcd_cluster: Cluster) -> None:
+def test_every_node_reports_what_all_have_mounted(etcd_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         first, second = await c.boot("node-1"), await c.boot(HOSTILE)
         here, there = daemon(first), daemon(second, mount(1), mount(2, HOSTILE))
         for each in (here, there):
-            await each.tell()
+            await each.publish()
         for asked in (here, there):
             nodes = await told(asked)
             assert nodes["node-1"]["mounts"] == [] and nodes["node-1"]["told_by"] == "node"
-            assert nodes[HOSTILE]["mounts"] == [mount(1).facts(), mount(2, HOSTILE).facts()] and nodes[HOSTILE]["live"]
+            assert (
+                nodes[HOSTILE]["mounts"] == [mount(1).as_json(), mount(2, HOSTILE).as_json()] and nodes[HOSTILE]["live"]
+            )
         there.own = cast(Any, Own(mount(2, HOSTILE)))
-        await there.tell()
-        assert (await told(here))[HOSTILE]["mounts"] == [mount(2, HOSTILE).facts()]
+        await there.publish()
+        assert (await told(here))[HOSTILE]["mounts"] == [mount(2, HOSTILE).as_json()]
 
     play(etcd_cluster, scenario)
 
@@ -77,20 +79,20 @@ def test_a_node_that_fell_silent_is_shown_with_what_it_had_until_it_boots_again(
     async def scenario(c: Cluster) -> None:
         first, second = await c.boot("node-1"), await c.boot("node-2")
         await second.must_take("a")
-        await daemon(second, mount()).tell()
+        await daemon(second, mount()).publish()
         await second.crash()
         gone = (await told(daemon(first)))["node-2"]
-        assert not gone["live"] and gone["mounts"] == [mount().facts()]
+        assert not gone["live"] and gone["mounts"] == [mount().as_json()]
         again = await c.boot("node-2", boot="another")
         assert (await told(daemon(first)))["node-2"]["mounts"] == []
-        await daemon(again).tell()
-        assert await board(first).read() == {"node-2": await _only(board(again), "node-2")}
+        await daemon(again).publish()
+        assert await board(first).read_mounts() == {"node-2": await _only(board(again), "node-2")}
 
     play(etcd_cluster, scenario)
 
 
 async def _only(read: EtcdMountBoard, node: str) -> object:
-    found = (await read.read())[node]
+    found = (await read.read_mounts())[node]
     assert (found.boot_id, found.mounts) == ("another", ())
     return found
 
@@ -99,7 +101,7 @@ def test_a_released_node_is_shown_as_older_and_works_on(etcd_cluster: Cluster) -
     async def scenario(new: Node, old: OldNode) -> None:
         await old.ask("take", "a")
         assert (await told(daemon(new, mount())))["node-2"]["older"] is True
-        await daemon(new, mount()).tell()
+        await daemon(new, mount()).publish()
         assert (await old.ask("held")).keys() == {"a"}, "it reads the store as before"
 
     share(etcd_cluster, scenario)
@@ -110,9 +112,9 @@ def test_one_mount_costs_one_small_write_on_a_node_with_many(etcd_cluster: Clust
         client = CountingClient([str(c.where)], per_try_s=30)
         writes = board(await c.boot("node-1", client=client))
         mounts = many(200)
-        await writes.post(mounts)
-        quiet_cost = await costs(client, writes.post(mounts))
-        one = await costs(client, writes.post({**mounts, "8:999@1": mount(999)}))
+        await writes.publish_mounts(mounts)
+        quiet_cost = await costs(client, writes.publish_mounts(mounts))
+        one = await costs(client, writes.publish_mounts({**mounts, "8:999@1": mount(999)}))
         assert quiet_cost.requests == 0
         assert one.requests == 1 and one.bytes < 2 * KIB
 
@@ -124,7 +126,7 @@ def test_the_rounds_of_other_nodes_do_not_read_mounts(quiet_cluster: Cluster) ->
         node, client = await quiet(c, FEW)
         other = board(await c.boot("node-2"))
         await ask(node)
-        await other.post(many(200))
+        await other.publish_mounts(many(200))
         assert (await costs(client, ask(node))).bytes < 4 * KIB
         assert (await costs(client, ask(node))).requests == 1
 
@@ -135,12 +137,12 @@ def test_what_a_store_has_lost_is_written_again(etcd_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         node = await c.boot("node-1")
         writes, mounts = board(node), many(3)
-        await writes.post(mounts)
+        await writes.publish_mounts(mounts)
         await writes._etcd.write([], [delete(writes._layout.mount("node-1", "8:1@1"))], budget_s=30)
-        await writes.post(mounts)
-        assert len((await writes.read())["node-1"].mounts) == 2
-        writes.doubt()
-        await writes.post(mounts)
-        assert len((await writes.read())["node-1"].mounts) == 3
+        await writes.publish_mounts(mounts)
+        assert len((await writes.read_mounts())["node-1"].mounts) == 2
+        writes.mark_uncertain()
+        await writes.publish_mounts(mounts)
+        assert len((await writes.read_mounts())["node-1"].mounts) == 3
 
     play(etcd_cluster, scenario)

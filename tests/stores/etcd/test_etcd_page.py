@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from lab_waiting import LONG_S
 
-from enforcer.settings import Store, StoreKind
-from enforcer.stores.etcd.visit import visit
+from enforcer.settings import StoreKind, StoreSettings
+from enforcer.stores.etcd.visit import run_preflight
 from enforcer.util.errors import StoreUnavailable
 from tools.lab import pace, process
 from tools.lab.machines.images import CHECKOUT
@@ -28,7 +28,7 @@ PART = page.part((CHECKOUT / "docs/etcd.md").read_text(), "## Three members with
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path: Path) -> Iterator[StoreSettings]:
     """The members run on three addresses of loopback, with other ports and directories."""
     clients, peers = free_ports(2)
     text = PART.replace("192.0.2.", "127.0.0.").replace(":2379", f":{clients}").replace(":2380", f":{peers}")
@@ -42,15 +42,15 @@ def store(tmp_path: Path) -> Iterator[Store]:
             members.callback(process.stop, process.start(["env", *lines, etcd.program()], tmp_path / f"{number}.log"))
         endpoints = tuple(f"https://127.0.0.{number}:{clients}" for number in (1, 2, 3))
         files = {"ca": f"{tmp_path}/ca.pem", "cert": f"{tmp_path}/node.pem", "key": f"{tmp_path}/node.key"}
-        yield Store(StoreKind.ETCD, endpoints=endpoints, **files)
+        yield StoreSettings(StoreKind.ETCD, endpoints=endpoints, **files)
 
 
-def test_each_member_serves_a_node_and_nobody_without_a_certificate(store: Store, tmp_path: Path) -> None:
+def test_each_member_serves_a_node_and_nobody_without_a_certificate(store: StoreSettings, tmp_path: Path) -> None:
     def all_answer() -> bool:
         with contextlib.suppress(StoreUnavailable):
-            return not asyncio.run(visit(store, "node-1", tmp_path)).silent
+            return not asyncio.run(run_preflight(store, "node-1", tmp_path)).silent
         return False
 
     pace.until(LONG_S, all_answer, f"a member does not answer: see {tmp_path}/*.log", every_s=0.5)
     with pytest.raises(StoreUnavailable, match="certificate"):
-        asyncio.run(visit(replace(store, cert="", key=""), "node-1", tmp_path))
+        asyncio.run(run_preflight(replace(store, cert="", key=""), "node-1", tmp_path))

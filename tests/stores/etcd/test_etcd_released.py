@@ -14,13 +14,13 @@ from released_versions import SINCE_0_3, V0_1, V0_2B, Version, each_version, sti
 
 from enforcer.model.lease import Holder
 from enforcer.stores.etcd import rebuild
-from enforcer.stores.etcd.board import EtcdBoard
+from enforcer.stores.etcd.board import EtcdConflictBoard
 from enforcer.stores.etcd.connection.api import Etcd, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.joining import Joining
-from enforcer.stores.etcd.record_copy import RecordCopy
-from enforcer.stores.etcd.records import Layout
-from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.etcd.joining import JoinHandshake
+from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.records import KeyLayout
+from enforcer.stores.etcd.same_cluster import VerifyingClient
 
 
 async def restore(url: str, records: list[dict[str, Any]]) -> None:
@@ -49,7 +49,7 @@ def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, own
         if version is not V0_1:
             found["mounts"] = await version.program.mounts(node.store.mount_board())
         assert still(found, before) == before
-        (use,) = await EtcdBoard(node.client, cluster.cluster, node.holder).read()
+        (use,) = await EtcdConflictBoard(node.client, cluster.cluster, node.holder).read_conflicts()
         assert (use.node, str(use.resource), use.holders) == ("node-2", "wwn-0x5000c500a/p1", ("node-1",))
         taken = await node.must_take("wwn-0x5000c500d")
         assert taken.token > max(record["revision"] for record in records), "a fenced node's lease is taken over"
@@ -67,8 +67,8 @@ def test_a_stopped_store_is_rebuilt_from_the_reports_that_it_has(
 
     async def scenario() -> None:
         await restore(own_etcd.url, V0_2B.load("stores/etcd-stopped.json"))
-        same = SameCluster(EtcdClient([own_etcd.url]), tmp_path, "c/1", grants=True)
-        done = await rebuild.EtcdRebuild(same, Layout("c/1"), Holder("node-4", "b", "s"), 1).rebuild(force=False)
+        same = VerifyingClient(EtcdClient([own_etcd.url]), tmp_path, "c/1", grants=True)
+        done = await rebuild.EtcdRebuild(same, KeyLayout("c/1"), Holder("node-4", "b", "s"), 1).rebuild(force=False)
         await same.close()
         assert done.reported == {"node-1": 1}
         assert [(lease.holder.node, lease.resource.lun) for lease in done.stranded] == [("node-9", "wwn-b")]
@@ -76,7 +76,7 @@ def test_a_stopped_store_is_rebuilt_from_the_reports_that_it_has(
     asyncio.run(scenario())
 
 
-def test_a_rebuilt_store_keeps_its_tokens_and_bars_the_unheard_node(own_etcd: EtcdServer) -> None:
+def test_a_rebuilt_store_keeps_its_tokens_and_bars_the_unreported_node(own_etcd: EtcdServer) -> None:
     async def scenario(cluster: Cluster) -> None:
         await restore(own_etcd.url, V0_2B.load("stores/etcd-rebuilt.json"))
         node: Node = await cluster.boot("node-4")
@@ -91,10 +91,10 @@ def test_a_node_that_joins_waits_for_the_answer_of_a_released_node(own_etcd: Etc
     async def scenario() -> None:
         await restore(own_etcd.url, V0_2B.load("stores/etcd-rebuilt.json"))
         client = EtcdClient([own_etcd.url])
-        joining = Joining(Etcd(client), Layout("c/1"), Holder("node-4", "b", "s"), 30)
-        records = await RecordCopy(Etcd(client), Layout("c/1")).read(budget_s=10)
-        await joining.speak(records, {"node-1": Holder("node-1", "boot-of-node-1", "s1")}, 0)
+        joining = JoinHandshake(Etcd(client), KeyLayout("c/1"), Holder("node-4", "b", "s"), 30)
+        records = await RecordCache(Etcd(client), KeyLayout("c/1")).read(budget_s=10)
+        await joining.advance(records, {"node-1": Holder("node-1", "boot-of-node-1", "s1")}, 0)
         await client.close()
-        assert "for node-1 to confirm" in joining.why
+        assert "for node-1 to confirm" in joining.wait_reason
 
     asyncio.run(scenario())

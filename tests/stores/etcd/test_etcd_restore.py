@@ -20,9 +20,9 @@ from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
 from enforcer.stores.etcd import joining, rebuild, same_cluster
 from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.etcd.session import EtcdSession
-from enforcer.stores.rebuilding import Report
+from enforcer.stores.rebuilding import RebuildReport
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
 from tools.lab.servers.backups import WAYS, Backup
@@ -56,7 +56,7 @@ class Node(lab_asking.Node):
     def of(cls, server: EtcdServer, name: str) -> Node:
         me = Holder(name, f"boot-of-{name}", "s", ())
         keeper, daemon = (
-            SameCluster(EtcdClient([server.url], per_try_s=10), server.workdir / name, "san", name, grants=grants)
+            VerifyingClient(EtcdClient([server.url], per_try_s=10), server.workdir / name, "san", name, grants=grants)
             for grants in (False, True)
         )
         session = EtcdSession(keeper, "san", me, ttl_s=3600)
@@ -65,11 +65,11 @@ class Node(lab_asking.Node):
     async def round(self) -> str:
         """Return what is wrong with the store."""
 
-        async def gather() -> Report:
-            return Report(tuple(self.uses), dict.fromkeys(NAMES, frozenset("abc")))
+        async def gather() -> RebuildReport:
+            return RebuildReport(tuple(self.uses), dict.fromkeys(NAMES, frozenset("abc")))
 
         try:
-            await self.store.look()
+            await self.store.take_snapshot()
         except StoreStopped as error:
             if not await self.store.rebuilder().report(gather):
                 return str(error)
@@ -80,7 +80,7 @@ class Node(lab_asking.Node):
 
 async def join(*nodes: Node) -> None:
     async def joined() -> bool:
-        return not any([await node.round() or node.store.joining for node in nodes])
+        return not any([await node.round() or node.store.join_wait_reason for node in nodes])
 
     await until(joined)
 
@@ -124,7 +124,7 @@ def test_a_restored_etcd_is_stopped_and_rebuilt_from_what_the_nodes_use(server: 
 
 
 @pytest.mark.parametrize("way", ["snapshot with bumped revision", "snapshot as a new cluster", "emptied"])
-def test_an_unheard_node_keeps_its_luns_until_it_reports_or_is_fenced_and_stops_nobody(server: EtcdServer, way: str):
+def test_an_unreported_node_keeps_its_luns_until_it_reports_or_is_fenced_and_stops_none(server: EtcdServer, way: str):
     async def scenario() -> None:
         there, sleeper, dead = nodes = [Node.of(server, name) for name in NAMES]
         await join(*nodes)
@@ -160,7 +160,7 @@ def test_a_node_that_joins_waits_for_a_live_one_but_not_with_what_it_uses_alread
         for _ in range(2):
             await joiner.round()
         used = await joiner.store.acquire(frozenset({Claim(ResourceId("b"), in_use=True)}), {}, budget_s=30)
-        assert isinstance(used, Granted) and "for node-1 to confirm" in joiner.store.joining
+        assert isinstance(used, Granted) and "for node-1 to confirm" in joiner.store.join_wait_reason
         waiting = asyncio.create_task(joiner.take("a"))
         assert not (await asyncio.wait({waiting}, timeout=1))[0]
         await live.round()
@@ -185,7 +185,7 @@ def test_a_node_that_was_away_grants_nothing_from_a_restored_copy(server: EtcdSe
             await away.session.end()
             await away.session.open()
         await refusal(away, "a", budget_s=1)
-        assert await away.round() == "" and "for node-2 to confirm" in away.store.joining
+        assert await away.round() == "" and "for node-2 to confirm" in away.store.join_wait_reason
         assert "went back in time" in await holder.round()
         assert "enforcer store rebuild" in (await refusal(away, "a")).remedy
 
@@ -261,7 +261,7 @@ def test_a_node_stops_a_restored_etcd_even_if_it_cannot_write_that_down(server: 
         backup = Backup(server, WAYS[0])
         await holder.must_take("a")
         backup.restore()
-        with file_lock.held(server.workdir / NAMES[1] / same_cluster.LOCK, 60):
+        with file_lock.locked(server.workdir / NAMES[1] / same_cluster.LOCK, 60):
             assert "went back in time" in await holder.round()
             assert "the lease store is stopped" in (await refusal(away, "a")).reason
 

@@ -77,7 +77,7 @@ def test_an_older_session_is_waited_for_and_a_living_one_refuses_the_name(
     play(etcd_cluster, scenario)
 
 
-def test_an_expired_session_is_lost_and_can_be_opened_anew(etcd_cluster: Cluster) -> None:
+def test_an_expired_session_is_lost_and_can_be_reopened(etcd_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         one = session(c, "boot-1", "s1", ttl_s=1)
         first = await one.open()
@@ -127,7 +127,7 @@ def test_a_session_whose_answer_was_lost_is_found_again(etcd_cluster: Cluster, e
 def test_a_write_that_is_held_up_delays_no_session_and_does_not_end_it_later(
     etcd_cluster: Cluster, etcd: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd_session, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(etcd_session, "_RESEND_S", 0.1)
     monkeypatch.setattr(etcd_session, "OPEN_S", 1000.0)
 
     async def scenario(c: Cluster) -> None:
@@ -145,7 +145,7 @@ def test_a_write_that_is_held_up_delays_no_session_and_does_not_end_it_later(
     play(etcd_cluster, scenario)
 
 
-def test_a_renewal_whose_second_half_is_silent_tells_why_and_moves_no_deadline(
+def test_a_renewal_whose_second_half_is_silent_reports_why_and_moves_no_deadline(
     etcd_cluster: Cluster, etcd: EtcdServer
 ) -> None:
     async def scenario(c: Cluster) -> None:

@@ -30,7 +30,7 @@ from enforcer import settings
 from enforcer.cli.arguments import parser
 from enforcer.cli.setup import etcd as setup
 from enforcer.cli.setup import starting
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.node import identity
 from enforcer.policy import parse
@@ -102,7 +102,7 @@ class Host:
 
     def start_as_it_is(self) -> None:
         self._systemctl(("systemctl", "restart"))
-        until(lambda: mappings(starting.status(Client(self.socket)), "findings"), "the daemon does not answer")
+        until(lambda: mappings(starting.status(ControlClient(self.socket)), "findings"), "the daemon does not answer")
 
     def stop(self) -> None:
         if self._daemons:
@@ -115,7 +115,7 @@ class Host:
         said = io.StringIO()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(identity, "_BOOT_ID", self.place / "boot-id")
-            node = setup.Node(self.root, self._systemctl, self._check_kernel, lambda _: self.holes)
+            node = setup.EtcdSetupHost(self.root, self._systemctl, self._check_kernel, lambda _: self.holes)
             assert setup.run(options, Output(said), node) == Exit.OK
         return said.getvalue()
 
@@ -144,7 +144,7 @@ class Host:
         assert (self.files(), len(self.ran)) == before
         return f"{refused.value}; {refused.value.hint}"
 
-    def store(self) -> settings.Store:
+    def store(self) -> settings.StoreSettings:
         return settings.load(self.file, as_written=True).store
 
 
@@ -171,7 +171,7 @@ def server(tmp_path: Path) -> Iterator[Members]:
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(visit, "_ANSWER_S", 2.0)
+    monkeypatch.setattr(visit, "_TIMEOUT_S", 2.0)
 
 
 def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(host, server: Members) -> None:
@@ -271,7 +271,7 @@ def test_a_node_that_has_mounted_the_disk_of_another_does_not_join(host, server:
     assert "sd0 is mounted at /sd0 here, and node-1 uses the same disk" in said and "unprotected" in said
 
 
-def test_a_node_that_was_installed_anew_does_not_join_beside_a_lease(host, server: Members) -> None:
+def test_a_node_that_was_reinstalled_does_not_join_beside_a_lease(host, server: Members) -> None:
     join = ("--etcd", server.url, "--cluster", "san-1")
     host("node-1", mounted=True).set_up(*join, "--new")
     (old := host("node-2")).set_up(*join)
@@ -351,14 +351,14 @@ def test_a_kept_policy_may_not_begin_to_refuse_a_shared_lun(host, server: Member
 
 def test_a_daemon_that_runs_and_does_not_answer_is_not_restarted(host, etcd: EtcdServer, monkeypatch) -> None:
     node = host(lun=next(UNSEEN))
-    monkeypatch.setattr(setup, "Client", partial(Client, timeout=0.1))
+    monkeypatch.setattr(setup, "ControlClient", partial(ControlClient, timeout=0.1))
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(node.socket))
         silent.listen()
         assert "did not answer within" in node.refusal("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new")
 
 
-def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
+def test_an_error_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
     node = host(lun=next(UNSEEN))
     words = ("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new")
     node.lack = PrerequisiteMissing("this machine cannot enforce")

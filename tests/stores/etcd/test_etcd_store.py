@@ -10,11 +10,11 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Proxy
 
-from enforcer.model.lease import Denied, Granted, Liveness, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus, Liveness
 from enforcer.stores.etcd import store as etcd_store
 from enforcer.stores.etcd.connection.api import Etcd, if_unwritten_since, put
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.records import Layout, write_fence
+from enforcer.stores.etcd.records import KeyLayout, write_fence
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
 
 
@@ -33,7 +33,7 @@ def test_without_a_session_not_even_what_is_ours_is_permitted(etcd_cluster: Clus
         await Etcd(EtcdClient([str(c.where)])).lease_revoke(one.lease_id, budget_s=30)
         late = await one.take("a")
         assert isinstance(late, Denied)
-        assert late.standing is Standing.UNKNOWN
+        assert late.standing is LeaseStatus.UNKNOWN
 
     play(etcd_cluster, scenario)
 
@@ -108,7 +108,7 @@ def test_an_absent_server_denies_and_a_second_endpoint_permits(
         answer = await node.take("a", budget_s=0.5)
         assert time.monotonic() - begun < 30
         assert isinstance(answer, Denied)
-        assert answer.standing is Standing.UNKNOWN
+        assert answer.standing is LeaseStatus.UNKNOWN
         with pytest.raises(StoreUnavailable):
             await node.store.leases()
 
@@ -130,7 +130,7 @@ def test_a_grant_whose_answer_was_lost_is_recognised_and_fresh(etcd_cluster: Clu
             proxy.met, proxy.wanted = 0, writes  # now every answer is lost, until the budget is over
             denied = await node.take("c", budget_s=0.4)
             assert isinstance(denied, Denied)
-            assert denied.standing is Standing.UNKNOWN
+            assert denied.standing is LeaseStatus.UNKNOWN
             proxy.fate = "pass"
             assert len(await node.store.leases("c")) == 1, "it was carried out nevertheless"
             assert (await node.must_take("c")).fresh, "its caches were never dropped"
@@ -144,7 +144,7 @@ def test_a_grant_whose_answer_was_lost_is_recognised_and_fresh(etcd_cluster: Clu
     play(etcd_cluster, scenario)
 
 
-def test_a_release_that_arrives_late_takes_nothing_from_who_asked_again(
+def test_a_release_that_arrives_late_takes_nothing_from_a_caller_that_asked_again(
     etcd_cluster: Cluster, etcd: EtcdServer
 ) -> None:
     async def scenario(c: Cluster) -> None:
@@ -196,7 +196,7 @@ def test_a_session_that_ends_between_read_and_write_gets_nothing(etcd_cluster: C
             proxy.go.set()
             denied = await taking
             assert isinstance(denied, Denied)
-            assert denied.standing is Standing.UNKNOWN
+            assert denied.standing is LeaseStatus.UNKNOWN
             assert not await node.store.leases()
 
     play(etcd_cluster, scenario)
@@ -204,13 +204,13 @@ def test_a_session_that_ends_between_read_and_write_gets_nothing(etcd_cluster: C
 
 def test_an_unreadable_record_in_the_subtree_denies(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
     async def scenario(c: Cluster) -> None:
-        node, layout = await c.boot("node-1"), Layout(c.cluster)
+        node, layout = await c.boot("node-1"), KeyLayout(c.cluster)
         raw = Etcd(EtcdClient([etcd.url]))
         for lun, rest, value in (("x", "/node-9", b"{"), ("y", "/node-9", b'{"v":2}'), ("z", "odd", b"")):
             await raw.write([], [put(layout.subtree(lun) + rest, value)], budget_s=2)
             answer = await node.take(lun)
             assert isinstance(answer, Denied)
-            assert answer.standing is Standing.UNKNOWN
+            assert answer.standing is LeaseStatus.UNKNOWN
             assert "cannot be read" in answer.reason
         assert isinstance(await node.take("w"), Granted), "only who meets it is denied"
         await raw.write([], [put(layout.fence("node-2", "b2"), write_fence("root"))], budget_s=2)
@@ -237,7 +237,7 @@ def test_the_engine_compares_a_whole_subtree_and_an_empty_one_passes(own_etcd: E
     play(Cluster("etcd", own_etcd.url), scenario)
 
 
-def test_who_had_a_lun_last_is_known_after_it_was_given_back(etcd_cluster: Cluster) -> None:
+def test_the_last_holder_of_a_lun_is_known_after_it_was_released(etcd_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         first = await one.must_take("disk/p1")

@@ -28,7 +28,7 @@ async def holds(c: Cluster, guarantee: Guarantee) -> Node:
 
 
 @pytest.mark.parametrize("guarantee", Guarantee)
-def test_who_promised_silence_is_taken_over_when_its_time_is_over_and_stays_out(
+def test_a_node_that_promised_silence_is_taken_over_when_its_time_is_over_and_stays_out(
     etcd_cluster: Cluster, etcd: EtcdServer, guarantee: Guarantee
 ) -> None:
     async def scenario(c: Cluster) -> None:
@@ -50,7 +50,7 @@ def test_who_promised_silence_is_taken_over_when_its_time_is_over_and_stays_out(
     play(etcd_cluster, scenario)
 
 
-def test_who_comes_back_before_the_write_is_not_taken_over(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
+def test_a_node_that_comes_back_before_the_write_is_not_taken_over(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
     async def scenario(c: Cluster) -> None:
         one = await holds(c, Guarantee.CUT)
         async with Proxy(etcd.url) as proxy:
@@ -101,7 +101,7 @@ def test_a_reader_that_becomes_a_writer_promises_what_a_writer_does(
     play(etcd_cluster, scenario)
 
 
-def test_who_reserves_takes_over_from_who_reserved_and_that_is_no_fencing(
+def test_a_reserving_node_takes_over_from_another_and_that_is_no_fencing(
     etcd_cluster: Cluster, etcd: EtcdServer
 ) -> None:
     async def scenario(c: Cluster) -> None:
@@ -156,9 +156,9 @@ def test_a_node_that_was_away_watches_for_a_ttl_before_it_may_evict(etcd_cluster
         finally:
             etcd.go_on()
         back = time.monotonic()
-        assert "for a whole ttl" in (await two.take("a")).reason and not two.store.has_watched()
+        assert "for a whole ttl" in (await two.take("a")).reason and not two.store.has_steady_contact()
         await until(preemptible)
-        assert time.monotonic() - back >= c.watches_s and two.store.has_watched()
+        assert time.monotonic() - back >= c.watches_s and two.store.has_steady_contact()
 
     etcd_cluster.watches_s = 1
     play(etcd_cluster, scenario)

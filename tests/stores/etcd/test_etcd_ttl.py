@@ -21,9 +21,9 @@ from enforcer import settings
 from enforcer.cli import main
 from enforcer.cli.setup import new_session
 from enforcer.client import Client, ClientError
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper
 from enforcer.node.files import read_deadline
@@ -70,7 +70,7 @@ class Node:
         return self.client.ask("status")
 
     def remedies(self) -> list[str]:
-        return [each.remedy for each in own.of_status(self.status()) if each.code.endswith("-pending")]
+        return [each.remedy for each in own.node_findings(self.status()) if each.code.endswith("-pending")]
 
     def session(self) -> int:
         facts, _ = read_session(self.where / "run")
@@ -86,8 +86,8 @@ class Node:
         if verb != "stop" and unit not in self._running:
             stack = self._running[unit] = AsyncExitStack()
             if unit == "enforcerd":
-                start = Start(settings.load(self.file), pinned=False, root=self.where / "root")
-                await put_together(start, self._gate.in_force(), Tasks(), stack)
+                start = StartOptions(settings.load(self.file), pinned=False, root=self.where / "root")
+                await assemble(start, self._gate.in_force(), DaemonTasks(), stack)
             else:
                 await stack.enter_async_context(self._keeper())
 

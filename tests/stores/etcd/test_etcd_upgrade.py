@@ -94,17 +94,17 @@ def test_old_and_new_nodes_exclude_each_other(etcd_cluster: Cluster) -> None:
     share(etcd_cluster, scenario)
 
 
-def test_old_and_new_nodes_tell_each_other_the_same(etcd_cluster: Cluster) -> None:
+def test_old_and_new_nodes_exchange_the_same_data(etcd_cluster: Cluster) -> None:
     """After each change, whoever made it. Today's node keeps a copy of the records."""
 
     async def scenario(new: Node, old: OldNode) -> None:
         async def compare() -> None:
-            now = await new.store.look()
+            now = await new.store.take_snapshot()
             held = {str(h.lease.resource): [h.lease.holder.node, h.lease.token, h.liveness] for h in await now.leases()}
             assert held == await old.ask("held")
             assert {lun: [*last] for lun, last in (await now.last_grants()).items()} == await old.ask("last")
             assert {n.holder.node: sorted(n.luns) for n in await now.nodes() if n.live} == await old.ask("seen")
-            assert [f"{use.node} {use.resource}" for use in now.uses()] == await old.ask("posted")
+            assert [f"{use.node} {use.resource}" for use in now.posted_conflicts()] == await old.ask("posted")
 
         await compare()
         token, _ = await old.ask("take", "a/p1", "b")
@@ -115,7 +115,9 @@ def test_old_and_new_nodes_tell_each_other_the_same(etcd_cluster: Cluster) -> No
         await new.store.publish(frozenset({"a"}), "d")
         await compare()
         await old.ask("post", "c")
-        await new.store.board().post([DoubleUse("node-1", "boot-of-node-1", ResourceId("d"), "in use", ("x",))])
+        await new.store.conflict_board().publish_conflicts(
+            [DoubleUse("node-1", "boot-of-node-1", ResourceId("d"), "in use", ("x",))]
+        )
         await compare()
         await old.ask("give", token, "b")
         await new.give(granted.token, "a/p2")

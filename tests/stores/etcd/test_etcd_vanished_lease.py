@@ -14,16 +14,16 @@ import pytest
 from lab_asking import play
 
 from enforcer import settings
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.node.identity import holder, write_session
 from enforcer.stores.etcd import joining
 from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.etcd.session import EtcdSession
 from tools.rig import many_luns
 from tools.rig.disks import Disks
@@ -54,9 +54,9 @@ class Daemon:
         session = EtcdSession(client, cluster.cluster, holder(where.name, where / "run"), ttl_s=600)
         write_session(where / "run", await session.open())
         gate = AskingGate()
-        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=session.deadline_ns))
+        gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=session.deadline_ns))
         disks = Disks(where / "root")
-        start = Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
+        start = StartOptions(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
         found = asyncio.get_running_loop().create_future()
 
         async def stand_still(reconciler):
@@ -64,7 +64,7 @@ class Daemon:
             await asyncio.Event().wait()
 
         with mock.patch.object(Reconciler, "run", stand_still):
-            await put_together(start, gate.in_force(), Tasks(), stack)
+            await assemble(start, gate.in_force(), DaemonTasks(), stack)
             return cls(gate, await found, where)
 
     def has_raised_the_alarm(self):
@@ -81,14 +81,14 @@ def test_two_rounds_get_the_lease_back_or_raise_the_alarm_on_both_nodes(etcd_clu
         async with contextlib.AsyncExitStack() as stack:
             one, two = both = [await Daemon.start(c, tmp_path / name, stack) for name in ("node-1", "node-2")]
             for each in both * 2:  # they join
-                await each.rounds.once()
+                await each.rounds.run_once()
             assert await one.gate.mount(DISK) == 0
             observer = await c.boot("observer")
-            await Etcd(observer.client).write([], [delete_prefix(Layout(c.cluster).resources)], budget_s=30)
+            await Etcd(observer.client).write([], [delete_prefix(KeyLayout(c.cluster).resources)], budget_s=30)
             if taken:
                 assert await two.gate.mount(DISK) == 0
             for each in both * ROUNDS:
-                await each.rounds.once()
+                await each.rounds.run_once()
             holders = [held.lease.holder.node for held in await observer.store.leases(many_luns.name(0))]
             assert holders == ["node-2" if taken else "node-1"]
             assert bool(await one.gate.mount(DISK)) == taken

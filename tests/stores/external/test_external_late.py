@@ -31,7 +31,7 @@ def test_a_slow_answer_holds_up_nobody_else(tmp_path: Path) -> None:
     behind_a_proxy(tmp_path, scenario)
 
 
-def test_a_release_that_arrives_late_takes_nothing_from_who_asked_again(tmp_path: Path) -> None:
+def test_a_release_that_arrives_late_takes_nothing_from_a_caller_that_asked_again(tmp_path: Path) -> None:
     async def scenario(one: Node, two: Node, proxy: LineProxy) -> None:
         first = await one.must_take("a")
         proxy.hold = lambda request: request["call"] == "gone"

@@ -13,11 +13,11 @@ from lab_released_daemon import Lab
 from lab_script import Json, Script
 
 from enforcer import settings
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 
 
 class AtAProgram(Lab):
-    def how(self) -> Start:
+    def how(self) -> StartOptions:
         start = replace(super().how(), pinned=True)
         file = self.where / "enforcer.toml"
         file.write_text(f'{file.read_text()}[store]\nkind = "external"\nsocket = "{self.where}/peer.sock"\n')

@@ -41,7 +41,7 @@ def test_the_hand_shake_of_two_nodes(tmp_path: Path) -> None:
         assert refusal.reason.startswith("in use on node-1 since ")
         assert isinstance(one.store, ExternalStore)
         for _ in range(2):  # every round of the daemon tells it, the peer hears it once
-            await one.store.in_use(names("lun", "not-held"))
+            await one.store.notify_in_use(names("lun", "not-held"))
         (seen,) = await two.store.leases("lun")
         assert seen.lease.facts["mounted"] == "yes"
         await one.give(granted.token, "lun")
@@ -99,7 +99,7 @@ def test_a_program_that_ends_at_once_is_not_started_over_and_over(tmp_path, monk
     asyncio.run(scenario())
 
 
-def test_a_stopped_peer_denies_in_time_and_what_it_grants_late_is_given_back(gfs: Cluster) -> None:
+def test_a_stopped_peer_denies_in_time_and_what_it_grants_late_is_released(gfs: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         kept = await one.must_take("a")
@@ -140,7 +140,7 @@ def test_a_peer_that_hangs_for_long_is_replaced(gfs: Cluster, monkeypatch: pytes
 
 
 def test_a_peer_ends_with_the_store_even_if_it_is_stopped(gfs: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(external_peer, "END_S", 0.2)
+    monkeypatch.setattr(external_peer, "STOP_S", 0.2)
 
     async def scenario(c: Cluster) -> None:
         for stop in (False, True):
@@ -171,7 +171,7 @@ def test_a_peer_on_a_socket_may_be_restarted(tmp_path: Path) -> None:
         granted = await node.must_take("a")
         peers[0].kill()
         peers[0].wait()
-        assert await soon(lambda: asyncio.sleep(0, node.store._peer._line is None))
+        assert await soon(lambda: asyncio.sleep(0, node.store._peer._connection is None))
         assert "cannot be reached: Connection refused" in await must_not_know(node, "b")
         socket.unlink()
         peers.append(serve(tmp_path / "gfs", socket))
@@ -186,7 +186,7 @@ def test_a_peer_on_a_socket_may_be_restarted(tmp_path: Path) -> None:
             peer.wait()
 
 
-def test_a_store_that_was_set_back_is_not_believed(gfs: Cluster, tmp_path: Path) -> None:
+def test_a_store_that_was_set_back_is_not_trusted(gfs: Cluster, tmp_path: Path) -> None:
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         state = tmp_path / "gfs/state.json"

@@ -17,18 +17,18 @@ from enforcer.storage.marks.recovery import LAYER
 from enforcer.stores.kubernetes import disk_leases, rebuild
 from enforcer.stores.kubernetes import session as kubernetes_session
 from enforcer.stores.kubernetes.workloads import events
-from enforcer.stores.rebuilding import Report
+from enforcer.stores.rebuilding import RebuildReport
 
 RECORD = CleanRelease(ResourceId("a"), "node-1", "then", "ext4 1 2 3")
 
 
 async def unmounted(node, lun="a"):
     record = replace(RECORD, resource=ResourceId(lun))
-    await node.store.release_all([record.under((await node.must_take(lun)).token)])
+    await node.store.release_all([record.to_release((await node.must_take(lun)).token)])
 
 
 @pytest.mark.parametrize("end", ["taint", "reboot", "retire", "deletion by force"])
-def test_no_record_is_left_after_a_holder_that_gave_nothing_back(kubernetes, monkeypatch, end):
+def test_no_record_is_left_after_a_holder_that_released_nothing(kubernetes, monkeypatch, end):
     monkeypatch.setattr(kubernetes_session, "POLL_S", 0.1)
 
     async def scenario(c):
@@ -59,13 +59,13 @@ def test_a_record_from_before_a_rebuild_is_void_and_a_later_one_counts(kubernete
         held = await node.must_take("b")
 
         async def gather():
-            return Report(held.leases, {})
+            return RebuildReport(held.leases, {})
 
         await node.store._parts.stops.stop("a test")
         await node.store.rebuilder().report(gather)
         await node.store.rebuilder().rebuild(force=False)
         assert (await node.must_take("a")).clean_before == ()
-        await node.store.release_all([(later := replace(RECORD, resource=ResourceId("b"))).under(held.token)])
+        await node.store.release_all([(later := replace(RECORD, resource=ResourceId("b"))).to_release(held.token)])
         assert (await node.must_take("b")).clean_before == (later,)
 
     play(kubernetes, scenario)
@@ -98,14 +98,14 @@ def test_the_event_of_the_veto_has_a_command_that_ends_it_without_the_disk(kuber
         await unmounted(node, lun)
         trying = await node.must_take(lun)
         c.plane.kubectl(*shlex.split(said.partition("kubectl ")[2]))
-        await node.store.release_all([each.under(trying.token) for each in trying.clean_before])
+        await node.store.release_all([each.to_release(trying.token) for each in trying.clean_before])
         assert (await node.must_take(lun)).clean_before == ()
 
     play(kubernetes, scenario)
 
 
 def test_a_node_keeps_only_its_newest_free_disks_and_those_of_a_node_that_it_retires(kubernetes, monkeypatch):
-    monkeypatch.setattr(disk_leases, "MOST_LEFT", 2)
+    monkeypatch.setattr(disk_leases, "MAX_LEFT", 2)
 
     async def scenario(c):
         one, two = await c.boot("node-1"), await c.boot("node-2")

@@ -11,7 +11,7 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import at_the_copy, refused, sweep, until_gone
 
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 from enforcer.stores.kubernetes.connection.api import GROUP, ROOT
 from enforcer.util.errors import StoreStopped
 
@@ -23,7 +23,7 @@ async def pair(c):
     return one, two, await one.must_take("a")
 
 
-def test_a_deleted_lease_stays_until_it_is_given_back(kubernetes):
+def test_a_deleted_lease_stays_until_it_is_released(kubernetes):
     async def scenario(c):
         one, two, held = await pair(c)
         c.admin("DELETE", "diskleases/a")
@@ -150,6 +150,6 @@ def test_a_holder_that_has_lost_lease_and_copy_stops_all_grants(kubernetes):
         c.delete_by_force("a")
         with pytest.raises(StoreStopped, match="has lost the lease of node-1 on a"):
             await sweep(one)
-        assert "is stopped" in refused(await two.take("a"), Standing.UNKNOWN)
+        assert "is stopped" in refused(await two.take("a"), LeaseStatus.UNKNOWN)
 
     play(kubernetes, scenario)

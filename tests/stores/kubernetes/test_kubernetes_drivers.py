@@ -23,8 +23,8 @@ from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import DevNum, Mode
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.stores.kubernetes.workloads import events
-from enforcer.stores.kubernetes.workloads.events import Events
-from enforcer.stores.kubernetes.workloads.pods import Pods
+from enforcer.stores.kubernetes.workloads.events import PodEventWriter
+from enforcer.stores.kubernetes.workloads.pods import PodLookup
 
 HANDLE = "0001-5d1c0f8e7a9b4c21"
 PLUGINS = "/var/lib/kubelet/plugins"
@@ -39,19 +39,21 @@ class Machine(Snapshot):
     def __init__(self, node, name, store):
         node.store = store
         node.build()
-        self.pods = Pods(store.api, name)
+        self.pods = PodLookup(store.api, name)
         super().__init__(Court(node), self.pods.find, STAGED)
         self.court.rules(SAN, deadline_s=120)
-        self.events = Events(store.api, name)
-        self.notes = ClaimNotes(self.pods.waiting, store.note, node.leases)
-        self.refused = RefusedPods(self.pods.waiting, store.leases, partial(self.events.hear, by_path=False))
+        self.events = PodEventWriter(store.api, name)
+        self.notes = ClaimNotes(self.pods.pending_volumes, store.add_facts, node.leases)
+        self.refused = RefusedPods(
+            self.pods.pending_volumes, store.leases, partial(self.events.on_verdict, by_path=False)
+        )
         self.writing = asyncio.create_task(self.events.run())
 
     async def sees(self, *pods):
         """The server's cache and its authoriser learn of a change a moment later."""
 
         async def seen():
-            return {workload.pods[0].name for _, workload in await self.pods.waiting()} == set(pods)
+            return {workload.pods[0].name for _, workload in await self.pods.pending_volumes()} == set(pods)
 
         await until(seen)
 
@@ -60,16 +62,16 @@ class Machine(Snapshot):
         (place / "cmdline").write_text("\0".join(arguments))
         intent, verdict = await self.court.judging(request)
         for part in (self.events, self.notes, self.refused):
-            part.hear(intent, verdict)
-        await self.notes.once()
-        await self.refused.once()
+            part.on_verdict(intent, verdict)
+        await self.notes.run_once()
+        await self.refused.run_once()
         return verdict
 
     async def read_staged(self, **more):
         return await self.call(mount(target=STAGED.encode(), flags=AskFlag.READ_ONLY, **more))
 
     async def end(self):
-        self.node.leases.taking.permit_over(5)
+        self.node.leases.taking.end_permit(5)
         self.node.leases.readers.forget_unused()
         await self.node.leases.releases.release_unused()
 
@@ -78,7 +80,7 @@ class Machine(Snapshot):
 def machines(tmp_path, monkeypatch):
     monkeypatch.setattr("enforcer.stores.kubernetes.workloads.pods.FIND_S", 30)
     monkeypatch.setattr(events, "PAUSE_S", 0)
-    monkeypatch.setattr(resolver, "companions", lambda *_, **__: Companions(()))
+    monkeypatch.setattr(resolver, "find_companions", lambda *_, **__: Companions(()))
 
     async def start(c, *modes):
         """The pod ``old`` on node-1 and the pod ``new`` on node-2 have the claim ``data``."""
@@ -112,7 +114,7 @@ async def modes(machine):
     return {held.lease.holder.node: held.lease.mode for held in await machine.node.store.leases(B.lun)}
 
 
-def test_two_nodes_that_begin_together_read_a_snapshot_after_one_replay(kubernetes, machines):
+def test_two_nodes_that_start_together_read_a_snapshot_after_one_replay(kubernetes, machines):
     async def scenario(c):
         both = await machines(c, "ReadOnlyMany")
         for each in both:
@@ -154,7 +156,7 @@ def test_the_veto_of_ext4_stops_the_replay_of_a_later_mount_but_not_of_the_same_
 
 
 @pytest.mark.parametrize("driver", ["fsck first", "a place of its own", "LUKS"])
-def test_the_lease_names_the_claim_and_only_the_waiting_pod_of_that_claim_is_told(kubernetes, machines, driver):
+def test_the_lease_names_the_claim_and_only_the_waiting_pod_of_that_claim_is_notified(kubernetes, machines, driver):
     async def scenario(c):
         one, two = await machines(c)
         c.claim("other", {"csi": {"driver": "san.example", "volumeHandle": "other"}})
@@ -170,7 +172,7 @@ def test_the_lease_names_the_claim_and_only_the_waiting_pod_of_that_claim_is_tol
         assert (await one.call(mount(CRYPT if driver == "LUKS" else SECOND, target=b""), "mount", place)).token
         c.admin("DELETE", f"{DEFAULT}/pods/old?gracePeriodSeconds=0")
 
-        await two.refused.once()
+        await two.refused.run_once()
 
         said = await event(c, "Disk wwn-b of claim default/data is refused: in use on node-1 ")
         assert "(pod default/old); end default/old; if that is deleted already, node-1 has not released" in said
@@ -194,7 +196,7 @@ def test_a_name_finds_the_pod_of_a_disk_that_no_pod_holds_and_shares_nothing(kub
     play(kubernetes, scenario)
 
 
-def test_a_driver_that_stages_a_read_only_many_claim_writable_is_told_the_mount_option(kubernetes, machines):
+def test_a_driver_that_stages_a_read_only_many_claim_writable_is_shown_the_mount_option(kubernetes, machines):
     async def scenario(c):
         one, two = await machines(c, "ReadOnlyMany")
         await one.call(mount(target=STAGED.encode()))
@@ -205,9 +207,7 @@ def test_a_driver_that_stages_a_read_only_many_claim_writable_is_told_the_mount_
 
 
 @pytest.mark.parametrize("modes", [("ReadWriteMany", "Block"), ("ReadOnlyMany",), ("ReadWriteOnce",)], ids=" ".join)
-def test_a_refused_cryptsetup_is_told_that_nodes_cannot_share_luks_if_its_claim_is_for_many(
-    kubernetes, machines, modes
-):
+def test_a_refused_cryptsetup_learns_that_nodes_cannot_share_luks_if_its_claim_is_for_many(kubernetes, machines, modes):
     async def scenario(c):
         one, two = await machines(c, *modes)
         await one.call(mount(target=STAGED.encode()))
@@ -225,10 +225,10 @@ def test_many_refusals_without_a_pod_cost_three_lists_and_three_reads_of_the_lea
         await one.call(FSCK)
         intent, verdict = await two.court.judging(FSCK)
         for number in range(500):
-            two.refused.hear(replace(intent, id=number), verdict)
+            two.refused.on_verdict(replace(intent, id=number), verdict)
         wire = c.wire(c.nodes[-1])
         for _ in range(5):
-            await two.refused.once()
+            await two.refused.run_once()
         paths = [path for _, path in wire.requests]
         assert [sum(part in path for path in paths) for part in ("/pods", "/diskleases/")] == [3, 3]
         assert told(c) == []

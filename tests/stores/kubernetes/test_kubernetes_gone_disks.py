@@ -14,7 +14,7 @@ from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.lease import Granted
 from enforcer.stores.kubernetes.workloads.events import message
-from enforcer.stores.kubernetes.workloads.pods import Pods
+from enforcer.stores.kubernetes.workloads.pods import PodLookup
 
 
 def test_the_event_names_the_process_that_keeps_a_mount_until_its_disk_is_deleted(kubernetes, tmp_path, monkeypatch):
@@ -29,13 +29,17 @@ def test_the_event_names_the_process_that_keeps_a_mount_until_its_disk_is_delete
         device = host.device("sda")
         lun = device.resources[0].lun
         notes = PodNotes(
-            Pods(one.store.api, "node-1").find, one.store.note, host.devices.catalogue, host.leases, host.disks
+            PodLookup(one.store.api, "node-1").find,
+            one.store.add_facts,
+            host.devices.catalogue,
+            host.leases,
+            host.disks,
         )
 
         async def event():
             """Node-2 has heard nothing of what node-1 publishes, as if that were no neighbour."""
-            await host.leftovers.once()
-            await notes.once()
+            await host.leftovers.run_once()
+            await notes.run_once()
             assert await host.held() == 1
             denied = await two.take(lun)
             reason = KeptLeases(Holdings()).explain(refused(denied), denied.blocking)

@@ -13,7 +13,7 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import refused, sweep
 
-from enforcer.model.lease import Denied, Holder, Standing
+from enforcer.model.lease import Denied, Holder, LeaseStatus
 from enforcer.stores.http import tls
 from enforcer.stores.kubernetes.connection import api
 from enforcer.util.errors import StoreUnavailable
@@ -60,7 +60,7 @@ def test_under_429_new_leases_are_refused_and_held_ones_stay(kubernetes, overloa
         writers, deadline_ns = await overload(one), one.session.deadline_ns
         with monkeypatch.context() as patch:
             patch.setattr(api, "CALL_S", 1.0)
-            assert "overloaded (429)" in refused(await one.take("b"), Standing.UNKNOWN)
+            assert "overloaded (429)" in refused(await one.take("b"), LeaseStatus.UNKNOWN)
             with pytest.raises(StoreUnavailable, match="429"):
                 await one.session.renew(budget_s=30)
         assert one.session.deadline_ns == deadline_ns
@@ -83,8 +83,8 @@ def test_a_session_and_its_leases_outlast_an_outage_that_is_longer_than_the_ttl(
         one = await c.boot("node-1")
         held, facts = await one.must_take("a"), one.session.facts
         c.plane.kill()
-        assert "connection refused" in refused(await one.take("b"), Standing.UNKNOWN)
-        for call in (one.store.nearby(), one.session.renew(budget_s=30)):
+        assert "connection refused" in refused(await one.take("b"), LeaseStatus.UNKNOWN)
+        for call in (one.store.take_nearby_snapshot(), one.session.renew(budget_s=30)):
             with pytest.raises(StoreUnavailable):
                 await call
         await asyncio.sleep(2)
@@ -109,7 +109,7 @@ def test_a_server_that_is_away_is_passed_over(kubernetes):
 
 
 def test_the_session_goes_on_when_the_kubelet_rotates_its_certificate(kubernetes, tmp_path, monkeypatch):
-    monkeypatch.setattr(tls, "LOOK_EVERY_S", 0)
+    monkeypatch.setattr(tls, "REFRESH_INTERVAL_S", 0)
     current, now = tmp_path / "kubelet-client-current.pem", datetime.now(UTC)
 
     def rotate(name, until):

@@ -13,17 +13,17 @@ from lab_block_nodes import released_node
 from lab_kubernetes import sweep
 from lab_states import entries
 
-from enforcer.cli.planning.first_setup.other_nodes import OtherNodes
+from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.health import peers
-from enforcer.model.node_state import Gate, Guard, LunGuard
-from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.node_state import GateState, GuardLevel, LunGuard
+from enforcer.model.obstacles import Obstacle, ObstacleCause
 from enforcer.stores.kubernetes import visit
 from enforcer.stores.kubernetes.nodes import absences, neighbours, ring
 from enforcer.stores.kubernetes.own_record import SEES
 from enforcer.util.clock import boot_ns
 
-ENFORCE = Guard.ENFORCE
-AUDIT = Guard.AUDIT
+ENFORCE = GuardLevel.ENFORCE
+AUDIT = GuardLevel.AUDIT
 
 
 class Site:
@@ -73,14 +73,14 @@ def site(kubernetes, monkeypatch):
     return Site(kubernetes, monkeypatch)
 
 
-async def tell(node, gate=Gate.ON, **guards):
+async def tell(node, gate=GateState.ON, **guards):
     await node.store.publish(entries(node.holder.boot_id, gate, **guards), "p")
 
 
 async def findings(node):
-    found = peers.peers_of(await node.store.as_peers(await (await node.store.nearby()).nodes()))
+    found = peers.peers_from_records(await node.store.as_peers(await (await node.store.take_nearby_snapshot()).nodes()))
     (me,) = (each for each in found if each.node == node.holder.node)
-    return {(x.code, x.subject) for x in peers.around(me, (each for each in found if each is not me))}
+    return {(x.code, x.subject) for x in peers.findings_for_node(me, (each for each in found if each is not me))}
 
 
 def test_in_one_sweep_each_node_finds_a_node_that_does_not_enforce_and_then_the_next_one(site):
@@ -101,20 +101,24 @@ def test_in_one_sweep_each_node_finds_a_node_that_does_not_enforce_and_then_the_
 
         await tell(third, a=ENFORCE)
         site.nodes.remove(first)
-        await tell(first, Gate.OFF, a=ENFORCE)  # as enforcerd --detach, after which it does no more
+        await tell(first, GateState.OFF, a=ENFORCE)  # as enforcerd --detach, after which it does no more
         await site.sweeps()
         assert await site.findings() == [{("peer-unguarded", names[0])}] * 4
 
     play(site, scenario)
 
 
-def test_in_one_sweep_each_node_hears_of_a_node_that_could_not_take_over(site):
+def test_in_one_sweep_each_node_learns_of_a_node_that_could_not_take_over(site):
     async def heard(node):
-        return {x.node for x in peers.peers_of(await (await node.store.nearby()).nodes()) if x.obstacles}
+        return {
+            x.node
+            for x in peers.peers_from_records(await (await node.store.take_nearby_snapshot()).nodes())
+            if x.obstacles
+        }
 
     async def scenario(_):
         holder, _, standby, *_ = nodes = await site.boot(5, a=ENFORCE)
-        obstacle = Obstacle("a/p1", holder.holder.node, Cause.POLICY)
+        obstacle = Obstacle("a/p1", holder.holder.node, ObstacleCause.POLICY)
         await standby.store.publish(entries(standby.holder.boot_id, obstacles=(obstacle,), a=ENFORCE), "p")
         await site.sweeps()
         assert [await heard(node) for node in nodes] == [{standby.holder.node}] * 5
@@ -128,20 +132,20 @@ def test_in_one_sweep_each_node_hears_of_a_node_that_could_not_take_over(site):
 
 def test_a_new_node_reads_whether_the_running_ones_only_record(site, monkeypatch):
     async def others():
-        return OtherNodes("new", await visit.live_nodes(site.cluster.access_of("new")), ())
+        return PeerRecords("new", await visit.live_nodes(site.cluster.access_of("new")), ())
 
     async def scenario(_):
         first, _ = await site.boot(2, a=AUDIT)
-        assert (await others()).only_record()
+        assert (await others()).all_on_trial()
         await tell(first, a=ENFORCE)
-        assert (found := await others()).live == ["node-0", "node-1"] and not found.only_record()
+        assert (found := await others()).live == ["node-0", "node-1"] and not found.all_on_trial()
         monkeypatch.setattr(visit, "time", SimpleNamespace(time=lambda: time.time() + 3600))
         assert (await others()).live == []
 
     play(site, scenario)
 
 
-def test_a_node_leaves_the_telling_to_another_until_that_one_has_changed_back(site):
+def test_a_node_leaves_publishing_to_another_until_that_one_has_changed_back(site):
     async def scenario(_):
         first, second, *others = await site.boot(4, a=ENFORCE)
         for node in (first, second):
@@ -155,11 +159,11 @@ def test_a_node_leaves_the_telling_to_another_until_that_one_has_changed_back(si
     play(site, scenario)
 
 
-def test_a_detached_node_leaves_the_telling_to_nobody(site):
+def test_a_detached_node_leaves_publishing_to_nobody(site):
     async def scenario(_):
         first, second, *others = await site.boot(4, a=ENFORCE)
         for node in (first, second):
-            await tell(node, Gate.OFF, a=ENFORCE)
+            await tell(node, GateState.OFF, a=ENFORCE)
         await tell(first, a=ENFORCE)
         site.nodes = [first, *others]  # no daemon runs on the second one, which could see that change
         await site.sweeps()
@@ -168,7 +172,7 @@ def test_a_detached_node_leaves_the_telling_to_nobody(site):
     play(site, scenario)
 
 
-def test_a_node_does_not_leave_the_telling_to_a_deleted_one(site):
+def test_a_node_does_not_leave_publishing_to_a_deleted_one(site):
     async def scenario(_):
         deleted, audit, *others = await site.boot(4, a=ENFORCE)
         await tell(deleted, a=AUDIT)
@@ -184,8 +188,8 @@ def test_a_node_does_not_leave_the_telling_to_a_deleted_one(site):
 
 def test_each_node_finds_a_daemon_that_only_records_on_a_partition_under_the_same_policy(site):
     async def scenario(_):
-        audit, *others = await site.boot(3, a=LunGuard(Guard.OFF, ((("p1",), ENFORCE),)))
-        await tell(audit, a=LunGuard(Guard.OFF, ((("p1",), AUDIT),)))
+        audit, *others = await site.boot(3, a=LunGuard(GuardLevel.OFF, ((("p1",), ENFORCE),)))
+        await tell(audit, a=LunGuard(GuardLevel.OFF, ((("p1",), AUDIT),)))
         await site.sweeps()
         assert [await findings(node) for node in others] == [{("peer-unguarded", audit.holder.node)}] * 2
 
@@ -201,15 +205,15 @@ def test_a_neighbour_that_changes_between_its_read_and_a_list_hides_no_other(sit
         await site.sweeps()
         await site.settle()
         own = guard.store._parts.own
-        others = own.others
+        others = own.list_records
 
         async def list_late(relation, *args, **more):
             if relation == SEES:
-                monkeypatch.setattr(own, "others", others)
+                monkeypatch.setattr(own, "list_records", others)
                 await tell(mended, a=ENFORCE, b=ENFORCE)
             return await others(relation, *args, **more)
 
-        monkeypatch.setattr(own, "others", list_late)
+        monkeypatch.setattr(own, "list_records", list_late)
         await tell(guard, a=ENFORCE, b=ENFORCE)
         await site.sweeps()
         assert await findings(guard) == {("peer-unguarded", audit.holder.node)}
@@ -236,11 +240,13 @@ def test_each_node_knows_whether_its_luns_are_protected_while_all_change(site):
         guards = [{} for _ in nodes]
         for _ in range(4):
             for n in chance.choices(range(5), k=4):
-                guards[n] = {x: chance.choice([ENFORCE, ENFORCE, AUDIT, Guard.OFF]) for x in chance.sample("abc", 2)}
+                guards[n] = {
+                    x: chance.choice([ENFORCE, ENFORCE, AUDIT, GuardLevel.OFF]) for x in chance.sample("abc", 2)
+                }
                 await tell(nodes[n], **guards[n])
             await site.sweeps(2, after_s=chance.choice([0, 60]))
             for node, mine in zip(nodes, guards, strict=True):
-                found = peers.peers_of(await (await node.store.nearby()).nodes())
+                found = peers.peers_from_records(await (await node.store.take_nearby_snapshot()).nodes())
                 heard = {
                     (x, y.whole) for each in found if each.node != node.holder.node for x, y in each.guards.items()
                 }
@@ -283,7 +289,7 @@ def test_a_deleted_node_hides_no_other_and_counts_only_if_it_was_detached(site):
         guard, deleted, audit, detached = await site.boot(4, a=ENFORCE, b=ENFORCE)
         for node in (deleted, audit):
             await tell(node, a=AUDIT)
-        await tell(detached, Gate.OFF, b=ENFORCE)
+        await tell(detached, GateState.OFF, b=ENFORCE)
         await site.sweeps()
         for node in (deleted, detached):
             await site.stop(node)
@@ -294,7 +300,7 @@ def test_a_deleted_node_hides_no_other_and_counts_only_if_it_was_detached(site):
     play(site, scenario)
 
 
-def test_a_node_that_was_away_finds_what_it_was_told_meanwhile(site):
+def test_a_node_that_was_away_finds_what_was_published_for_it_in_its_absence(site):
     async def scenario(_):
         away, _, audit, _ = await site.boot(4, a=ENFORCE)
         site.nodes.remove(away)
@@ -308,7 +314,7 @@ def test_a_node_that_was_away_finds_what_it_was_told_meanwhile(site):
     play(site, scenario)
 
 
-def test_a_lun_that_moves_on_leaves_no_finding_and_a_first_look_knows_a_silent_node(site):
+def test_a_lun_that_moves_on_leaves_no_finding_and_a_first_snapshot_knows_a_silent_node(site):
     async def scenario(_):
         one, two = await site.boot(2)
         await tell(one, a=AUDIT)

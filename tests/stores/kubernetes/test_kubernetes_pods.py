@@ -16,8 +16,8 @@ from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.lease import Claim
 from enforcer.model.workload import Pod, Workload
 from enforcer.stores.kubernetes.workloads import events
-from enforcer.stores.kubernetes.workloads.events import Events
-from enforcer.stores.kubernetes.workloads.pods import Pods
+from enforcer.stores.kubernetes.workloads.events import PodEventWriter
+from enforcer.stores.kubernetes.workloads.pods import PodLookup
 
 CSI = "/var/lib/kubelet/plugins/kubernetes.io/csi"
 STAGED = f"{CSI}/san.example/{hashlib.sha256(b'handle-data').hexdigest()}/globalmount"
@@ -44,7 +44,7 @@ def test_each_volume_of_a_pod_has_its_own_claim_and_modes(kubernetes):
         c.claim("vm", by_csi("vm"), "ReadWriteMany", "Block")
         c.pod("elsewhere", "node-2", "data")
         uid = c.pod("db", "node-1", "missing", "data", "vm")
-        pods, db = Pods((await c.boot("node-1")).store.api, "node-1"), (Pod("default", "db", uid),)
+        pods, db = PodLookup((await c.boot("node-1")).store.api, "node-1"), (Pod("default", "db", uid),)
         assert await found(pods, "-t", "ext4", STAGED) == Workload(db, "default/data", frozenset({"ReadWriteOnce"}))
         block = await found(pods, f"{CSI}/volumeDevices/pv-vm/dev/{uid}")
         assert block == Workload(db, "default/vm", frozenset({"ReadWriteMany"}), block=True)
@@ -58,7 +58,7 @@ def test_only_a_new_path_of_the_kubelet_costs_a_request(kubernetes):
         c.claim("vm", by_csi("vm"), "ReadWriteMany", "Block")
         bound = f"{CSI}/volumeDevices/pv-vm/dev/{c.pod('vm', 'node-1', 'vm')}"
         node = await c.boot("node-1")
-        pods = Pods(node.store.api, "node-1")
+        pods = PodLookup(node.store.api, "node-1")
         workload, wire = await found(pods, bound), c.wire(node)
         assert (await pods.find([bound]), await pods.find(["/srv/pv-vm"]), wire.requests) == (workload, None, [])
 
@@ -72,7 +72,7 @@ def test_a_slow_api_server_does_not_pass_for_a_missing_claim(kubernetes, monkeyp
         node = await c.boot("node-1")
         c.wire(node).fate = lambda *_: asyncio.Event().wait()
         with pytest.raises(TimeoutError):
-            await Pods(node.store.api, "node-1").find([STAGED])
+            await PodLookup(node.store.api, "node-1").find([STAGED])
 
     play(kubernetes, scenario)
 
@@ -92,15 +92,15 @@ def test_a_refused_pod_gets_one_event_that_names_the_holder_and_counts_the_tries
         verdict = Verdict(
             Effect.REFUSE, 16, Source.STORE, denied.reason, blocking=denied.blocking, remedy=denied.remedy
         )
-        teller = Events(two.store.api, "node-2")
+        teller = PodEventWriter(two.store.api, "node-2")
         running = asyncio.create_task(teller.run())
 
         async def counted(count):
             return [event["count"] for event in c.admin("GET", f"{DEFAULT}/events")["items"]] == [count]
 
-        teller.hear(intent, Verdict(Effect.PERMIT, 0, Source.STORE, "the lease is held here"))
+        teller.on_verdict(intent, Verdict(Effect.PERMIT, 0, Source.STORE, "the lease is held here"))
         for count in (1, 2):
-            teller.hear(intent, verdict)
+            teller.on_verdict(intent, verdict)
             await until(lambda count=count: counted(count))
         running.cancel()
         shown = c.plane.kubectl("describe", "pod", "new")

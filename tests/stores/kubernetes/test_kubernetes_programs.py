@@ -14,7 +14,7 @@ from lab_kubelet import Plugin
 from lab_lease_nodes import SETTINGS, Node
 from lab_waiting import LONG_S
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.node import identity
 from enforcer.stores.kubernetes.nodes.node_label import LABEL
 from tools.lab import pace
@@ -49,7 +49,7 @@ def enforcer(node, *arguments):
 
 def store_of(node):
     """Polling with the command line would start a Python for each look."""
-    return Client(node.socket).ask("status")["store"]
+    return ControlClient(node.socket).ask("status")["store"]
 
 
 @pytest.mark.soak

@@ -41,7 +41,7 @@ async def share_disks(new, old, name):
     """Each keeps the other out, gets what the other gives back, and knows that the other sees its LUN."""
     held = await new.must_take("a")
     assert (await old("take", "a", "EX")).startswith("in use on node-0")
-    await new.store.release_all([RECORD.under(held.token)])
+    await new.store.release_all([RECORD.to_release(held.token)])
     assert await old("take", "a", "EX") == ""
     assert refused(await new.take("a")).startswith(f"in use on {name}")
     await old("give", "a")

@@ -12,10 +12,10 @@ from lab_asking import play
 from lab_kubernetes import KubernetesCluster, refused, sweep, until_gone
 from lab_late import kept_back
 
-from enforcer.model.lease import Standing
+from enforcer.model.lease import LeaseStatus
 from enforcer.stores.kubernetes import rebuild
 from enforcer.stores.kubernetes import session as kubernetes_session
-from enforcer.stores.rebuilding import Report
+from enforcer.stores.rebuilding import RebuildReport
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.servers.backups import Backup
@@ -55,7 +55,7 @@ async def renew(node):
 
 async def report(node, *granted, sees=None):
     async def gather():
-        return Report(tuple(lease for each in granted for lease in each.leases), sees or {})
+        return RebuildReport(tuple(lease for each in granted for lease in each.leases), sees or {})
 
     return await node.store.rebuilder().report(gather)
 
@@ -90,21 +90,21 @@ def test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_
         c.plane.wait_for_manifest()
         assert c.names("diskleases") == []
         for node in (one, two):  # before any keeper has noticed
-            assert "went back in time" in refused(await node.take("a"), Standing.UNKNOWN)
+            assert "went back in time" in refused(await node.take("a"), LeaseStatus.UNKNOWN)
         c.ttl_s, new = 30, await c.boot("node-3")
-        new.store.standing.join_s = 600
-        assert "not a restored copy" in refused(await new.take("a", budget_s=2), Standing.UNKNOWN)
+        new.store.readiness.join_s = 600
+        assert "not a restored copy" in refused(await new.take("a", budget_s=2), LeaseStatus.UNKNOWN)
         rebooted = await c.boot("node-2", boot="boot-2")
-        new.store.standing.join_s = 0
+        new.store.readiness.join_s = 0
         for node in (rebooted, new):
-            assert "is stopped: the lease store went back" in refused(await node.take("a"), Standing.UNKNOWN)
+            assert "is stopped: the lease store went back" in refused(await node.take("a"), LeaseStatus.UNKNOWN)
         await renew(one)
         assert [await report(one, held), await report(rebooted), await report(new)] == [False] * 3
         done = await new.store.rebuilder().rebuild(force=False)
         assert (done.reported, done.stranded) == ({"node-1": 1, "node-2": 0, "node-3": 0}, ())
         assert refused(await new.take("a")).startswith("in use on node-1")
         await one.give(held.token, "a")
-        assert (await new.must_take("a")).token > held.token + rebuild.GAP
+        assert (await new.must_take("a")).token > held.token + rebuild.TOKEN_GAP
 
     play(own_cluster, scenario)
 
@@ -117,7 +117,7 @@ def test_a_holder_that_has_not_renewed_since_stops_the_store_for_its_missing_lea
         put_back(c, before)
         with pytest.raises(StoreStopped):
             await sweep(one)
-        assert "is stopped" in refused(await two.take("a"), Standing.UNKNOWN)
+        assert "is stopped" in refused(await two.take("a"), LeaseStatus.UNKNOWN)
 
     play(kubernetes, scenario)
 
@@ -139,7 +139,7 @@ def test_no_rebuild_ends_while_a_node_may_use_a_volume_that_was_attached_since(k
         await report(one, sees={"node-3": frozenset({"its own"})})
         with pytest.raises(EnforcerError, match="stays stopped: no report from node-2, node-3,") as stays:
             await one.store.rebuilder().rebuild(force=True)
-        assert "is stopped" in refused(await one.take("new"), Standing.UNKNOWN)
+        assert "is stopped" in refused(await one.take("new"), LeaseStatus.UNKNOWN)
         with pytest.raises(StoreStopped):
             await one.store.retire("node-2")
         confirms = dict(re.findall(r"enforcer fence confirm (\S+) --boot-id ([^;]+)", stays.value.hint))
@@ -158,7 +158,7 @@ def test_no_rebuild_ends_while_a_node_may_use_a_volume_that_was_attached_since(k
         await one.must_take("new")
         back = await c.boot("node-2", boot="boot-2") if end.endswith("boots") else away
         await renew(back)  # and does not stop the store again
-        assert "has not reported yet" in refused(await back.take("b"), Standing.UNKNOWN)
+        assert "has not reported yet" in refused(await back.take("b"), LeaseStatus.UNKNOWN)
         assert await report(back, *[held] * (back is away))
         assert await back.store.adopt() == () if back is not away else "fenced" in (await away.take("b")).reason
         assert [x.lease.holder.node for x in await one.store.leases("new")] == ["node-1"]

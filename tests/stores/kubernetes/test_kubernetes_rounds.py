@@ -24,13 +24,13 @@ def test_a_round_between_sweeps_asks_nothing_and_knows_its_own_grants(kubernetes
     async def scenario(c):
         node = await c.boot("node-1")
         await node.store.publish(frozenset({"a"}), "p")
-        await node.store.nearby()
+        await node.store.take_nearby_snapshot()
         held = await node.must_take("a")
         wire = c.wire(node)
-        assert [each.lease for each in await (await node.store.nearby()).leases()] == list(held.leases)
+        assert [each.lease for each in await (await node.store.take_nearby_snapshot()).leases()] == list(held.leases)
         assert wire.requests == []
         await node.give(held.token, "a")
-        assert await (await node.store.nearby()).leases() == ()
+        assert await (await node.store.take_nearby_snapshot()).leases() == ()
 
     play(kubernetes, scenario)
 
@@ -79,7 +79,7 @@ def test_a_reader_reads_no_session_of_its_fellow_readers(kubernetes):
     play(kubernetes, scenario)
 
 
-def test_the_holder_hears_of_a_use_without_a_lease(kubernetes):
+def test_the_holder_learns_of_a_use_without_a_lease(kubernetes):
     async def scenario(c):
         nodes = [await c.boot(f"node-{n}") for n in range(3)]
         for node in (*nodes, *nodes):
@@ -87,11 +87,11 @@ def test_the_holder_hears_of_a_use_without_a_lease(kubernetes):
         use = DoubleUse("node-2", "boot-of-node-2", ResourceId("a"), "sda is mounted", ("node-0",))
 
         async def hears(*uses):
-            return (await sweep(nodes[0])).uses() == uses
+            return (await sweep(nodes[0])).posted_conflicts() == uses
 
-        await nodes[2].store.board().post([use])
+        await nodes[2].store.conflict_board().publish_conflicts([use])
         await until(lambda: hears(use))
-        await nodes[2].store.board().post([])
+        await nodes[2].store.conflict_board().publish_conflicts([])
         await until(hears)
 
     play(kubernetes, scenario)

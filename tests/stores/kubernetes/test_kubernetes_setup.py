@@ -11,7 +11,7 @@ import trustme
 from lab_kubelet import JoinedNode, encoded
 
 from enforcer.cli.doctor import node_checks
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.util.errors import EnforcerError
 from tools.lab import pace
 from tools.lab.kubernetes.control_plane import GROUP, ControlPlane
@@ -47,7 +47,7 @@ def test_doctor_reaches_the_store_with_what_setup_has_made_of_kubectls_file(
         command = [control_plane.programs / "kubectl", f"--kubeconfig={node.kubeconfig}", "config", *words.split()]
         subprocess.run(command, check=True, capture_output=True)
     node.set_up()
-    found = {each.name: each for each in node_checks.check(node.settings, Client(node.socket))}
+    found = {each.name: each for each in node_checks.check(node.settings, ControlClient(node.socket))}
     assert [found[name] for name in ("certificates", "lease store", "node name") if not found[name].ok] == []
 
 

@@ -47,7 +47,7 @@ def pair(kubernetes, monkeypatch):
 @pytest.fixture
 def impatient(monkeypatch):
     """Call it, and a new writer waits for no answer."""
-    return lambda: monkeypatch.setattr(shared_writers, "_MOST_WAIT_S", 0)
+    return lambda: monkeypatch.setattr(shared_writers, "_MAX_WAIT_S", 0)
 
 
 def claim(c, name, mode):
@@ -202,7 +202,7 @@ def test_a_pod_that_the_api_server_does_not_list_is_not_taken_for_the_running_on
         force_delete(c, "unlisted")
         async with one.answering():
             await two.run("successor")
-        await until(lambda: one.pods.deleted([unlisted]))
+        await until(lambda: one.pods.find_deleted([unlisted]))
         assert refused(await one.map(unlisted)) == "its pod was deleted, and node-2 uses it"
         assert (await one.judge()).shared, "the bind that is left over keeps no other open out"
 
@@ -217,7 +217,7 @@ def test_the_next_daemon_of_a_holder_answers_and_a_left_over_bind_does_not_count
         force_delete(c, "refused")
         one.member = await c.boot("node-1")
         one.start()
-        await one.node.leases.take_up()
+        await one.node.leases.adopt_with_facts()
         async with one.answering():
             await two.run("target")
             force_delete(c, "old")
@@ -318,7 +318,7 @@ async def load(node, monkeypatch, kind="linear"):
     params = b"aes-xts-plain64 00 0 8:16 0" if kind == "crypt" else b"8:16 0"
     table = DmTable("pv-vm", "", MAP, (DmTarget(0, 2048, kind, params),))
     monkeypatch.setattr(dmtable, "read_table", lambda *_: table)
-    monkeypatch.setattr(dmtable, "named", lambda _disks, told: told)
+    monkeypatch.setattr(dmtable, "with_map_identity", lambda _disks, told: told)
     verdict = await node.judge(TABLE)
     if verdict.effect is Effect.PERMIT:
         node.node.add(disk(MAP, "dm-0", B, below=(SECOND,), size_bytes=1 << 20))

@@ -48,7 +48,7 @@ class Time:
                     await node.session.renew(budget_s=30)
                 self._cluster.wait_for_cache()
             for node in self.daemons:
-                await node.store.nearby()
+                await node.store.take_nearby_snapshot()
 
 
 @pytest.fixture
@@ -140,7 +140,7 @@ def test_a_node_that_went_off_under_a_taint_is_fenced_by_the_next_one(kubernetes
     play(kubernetes, scenario)
 
 
-def test_a_failed_look_does_not_pause_the_watch_of_a_silent_node(kubernetes, time):
+def test_a_failed_read_does_not_pause_the_watch_of_a_silent_node(kubernetes, time):
     async def no_nodes(_method, path, _payload, send):
         if "/api/v1/nodes/" in path:
             raise StoreUnavailable("no answer")
@@ -234,7 +234,7 @@ def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_used_a_data_dis
 
 
 def test_the_free_disks_of_a_deleted_node_are_trimmed_although_nobody_retires_it(kubernetes, time, monkeypatch):
-    monkeypatch.setattr(disk_leases, "MOST_LEFT", 1)
+    monkeypatch.setattr(disk_leases, "MAX_LEFT", 1)
 
     async def scenario(c):
         watcher, deleted = await in_ring_order(c, 2)
@@ -251,7 +251,7 @@ def test_the_free_disks_of_a_deleted_node_are_trimmed_although_nobody_retires_it
     play(kubernetes, scenario)
 
 
-def test_a_look_for_the_metrics_does_not_watch_beside_a_round(kubernetes):
+def test_a_read_for_the_metrics_does_not_watch_beside_a_round(kubernetes):
     """Each watch would forget the sessions that the other has just read."""
 
     async def scenario(c):

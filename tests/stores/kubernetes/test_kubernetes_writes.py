@@ -12,7 +12,7 @@ from lab_asking import play
 from lab_kubernetes import refused, sweep
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Granted, Holder, Standing
+from enforcer.model.lease import Claim, Granted, Holder, LeaseStatus
 from enforcer.stores.kubernetes.connection.api import ROOT
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
@@ -121,7 +121,7 @@ def test_half_a_set_keeps_the_lease_that_was_in_use_and_is_found_by_the_next_dae
         one, two = await c.boot("node-1"), await c.boot("node-2")
         before = await one.must_take("a")
         c.wire(one).fate = crash_at_b
-        refused(await one.take("a", "b"), Standing.UNKNOWN)
+        refused(await one.take("a", "b"), LeaseStatus.UNKNOWN)
         refused(await two.take("a"))
         again = await c.boot("node-1")
         assert [(str(x.resource), x.token) for x in await again.store.adopt()] == [("a", before.token)]
@@ -135,7 +135,7 @@ def test_kubectl_shows_disk_node_pod_and_claim_while_the_lease_is_held(kubernete
     async def scenario(c):
         node, disk = await c.boot("node-1"), ResourceId("scsi-ACME_Disk")
         granted = await node.store.acquire(frozenset({Claim(disk)}), {"comm": "fsck"}, budget_s=30)
-        await node.store.note([disk], {"pod": "shop/db-0", "claim": "shop/data"})
+        await node.store.add_facts([disk], {"pod": "shop/db-0", "claim": "shop/data"})
         head, row = (line.split() for line in c.plane.kubectl("get", "diskleases").splitlines())
         assert head == ["NAME", "DISK", "NODE", "POD", "CLAIM", "MODE", "SINCE"]
         assert row[1:6] == ["scsi-ACME_Disk", "node-1", "shop/db-0", "shop/data", "EX"]
@@ -172,6 +172,6 @@ def test_a_lease_that_cannot_be_read_is_not_free(kubernetes, edit):
         one, two = await c.boot("node-1"), await c.boot("node-2")
         await one.must_take("a")
         c.admin("PATCH", "diskleases/a", {"spec": edit})
-        assert "the DiskLease a cannot be read" in refused(await two.take("a"), Standing.UNKNOWN)
+        assert "the DiskLease a cannot be read" in refused(await two.take("a"), LeaseStatus.UNKNOWN)
 
     play(kubernetes, scenario)

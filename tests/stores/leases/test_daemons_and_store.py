@@ -12,7 +12,7 @@ from lab_groups import make_group
 from lab_lease_nodes import Node, until
 
 from enforcer.cli.main import main
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from tools.lab.servers.backups import Backup
 from tools.lab.servers.etcd import EtcdServer
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.thorough
 
 
 def status(node: Node) -> dict:
-    return dict(Client(node.socket).ask("status"))
+    return dict(ControlClient(node.socket).ask("status"))
 
 
 def test_status_blames_an_ended_keeper_and_not_etcd(boot: Callable[..., Node], capsys) -> None:
@@ -66,7 +66,7 @@ def test_a_command_keeps_its_lease_through_a_rebuild_and_a_restart_of_its_daemon
         backup = Backup(server, "emptied")
         node.run("job", wait_s=60)
         until(node.times, "the command does not run")
-        (before,) = Client(node.socket).ask("who")["leases"]
+        (before,) = ControlClient(node.socket).ask("who")["leases"]
         node.hurt("daemon", signal.SIGKILL)
         backup.restore()
         node.start("daemon")
@@ -74,7 +74,7 @@ def test_a_command_keeps_its_lease_through_a_rebuild_and_a_restart_of_its_daemon
         until(lambda: main(["store", "--socket", str(node.socket), "rebuild"]) == 0, "the store is not rebuilt")
         assert "node-1 has reported 1 lease" in capsys.readouterr().out
         until(lambda: status(node)["store"]["reachable"], "the daemon does not go on")
-        assert [lease["token"] for lease in Client(node.socket).ask("who")["leases"]] == [before["token"]]
+        assert [lease["token"] for lease in ControlClient(node.socket).ask("who")["leases"]] == [before["token"]]
         until(node.writes, "the command was ended")
     finally:
         node.end()

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from lab_lease_nodes import SETTINGS, Node, until
 
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.util.errors import EnforcerError
 
 pytestmark = pytest.mark.thorough
@@ -61,7 +61,7 @@ def named(faults: Faults) -> str:
     ],
     ids=named,
 )
-def test_the_command_is_dead_before_another_node_begins(boot: Boot, faults: Faults) -> None:
+def test_the_command_is_dead_before_another_node_starts(boot: Boot, faults: Faults) -> None:
     befalls(*both(boot), faults)
 
 
@@ -92,7 +92,7 @@ def test_and_so_it_is_every_time(boot: Boot, pytestconfig: pytest.Config) -> Non
         one = two
 
 
-def test_what_leaves_the_session_alive_ends_no_command_and_lets_nobody_else_begin(boot: Boot) -> None:
+def test_what_leaves_the_session_alive_ends_no_command_and_lets_nobody_else_start(boot: Boot) -> None:
     # With the short ttl of the other cases, the session would not outlive the start of a keeper on a busy machine.
     one, two = both(partial(boot, settings=SETTINGS.replace("{ttl}", "40")))
     for program in ("daemon", "revoker", "keeper"):
@@ -111,7 +111,7 @@ def test_what_leaves_the_session_alive_ends_no_command_and_lets_nobody_else_begi
     assert one.times()[-1] < two.times()[0]
 
 
-def test_who_waits_goes_on_waiting_when_the_daemon_is_started_anew(boot: Boot) -> None:
+def test_a_waiting_caller_goes_on_waiting_when_the_daemon_is_restarted(boot: Boot) -> None:
     one, two = both(boot)
     two.hurt("daemon", KILL)
     two.start("daemon")
@@ -134,7 +134,7 @@ def test_without_a_promise_the_command_goes_on_and_nobody_takes_over(boot: Boot)
 
 def refused(node: Node) -> str:
     with pytest.raises(EnforcerError) as error:
-        Client(node.socket).ask("lease-acquire", {"name": "job"})
+        ControlClient(node.socket).ask("lease-acquire", {"name": "job"})
     return f"{error.value} {error.value.hint}"
 
 

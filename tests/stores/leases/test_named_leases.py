@@ -41,7 +41,7 @@ def names(node: Node) -> dict[str, str]:
     return {lease["name"]: lease["holder"]["node"] for lease in client(node).leases()}
 
 
-def test_a_lease_is_one_nodes_until_it_is_given_back(boot: Boot) -> None:
+def test_a_lease_is_one_nodes_until_it_is_released(boot: Boot) -> None:
     one, two = boot("node-1"), boot("node-2")
     with client(one).lease("vip web/1") as lease:
         with pytest.raises(ClientError, match="in use on node-1"):
@@ -76,7 +76,7 @@ def test_a_lease_ends_with_its_process_or_stays(boot: Boot) -> None:
     until(lambda: names(node) == {"stays": "node-1"}, "the lease outlives its process")
 
 
-def test_who_goes_away_while_he_waits_gets_nothing(boot: Boot) -> None:
+def test_a_caller_that_goes_away_while_it_waits_gets_nothing(boot: Boot) -> None:
     node = boot("node-1")
     with client(node).lease("job"), socket.socket(socket.AF_UNIX) as peer:
         peer.connect(str(node.socket))
@@ -88,7 +88,7 @@ def test_who_goes_away_while_he_waits_gets_nothing(boot: Boot) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.soak
-def test_all_that_a_command_has_started_ends_before_the_lease_is_given_back(boot: Boot, tmp_path: Path) -> None:
+def test_all_that_a_command_has_started_ends_before_the_lease_is_released(boot: Boot, tmp_path: Path) -> None:
     """What it leaves behind ignores SIGTERM, and has left its session."""
     node, pids = boot("node-1"), tmp_path / "pids"
     shell = f'"$0" -c "$1" {pids} & until [ "$(wc -l < {pids})" = 2 ]; do sleep 0.01; done 2>/dev/null; exit 3'
@@ -114,7 +114,7 @@ def test_the_next_daemon_knows_whose_the_leases_are(boot: Boot) -> None:
 
 
 @pytest.mark.thorough
-def test_a_daemon_that_cannot_know_whose_they_are_gives_none_back_and_grants_none(boot: Boot) -> None:
+def test_a_daemon_that_cannot_know_whose_they_are_releases_none_and_grants_none(boot: Boot) -> None:
     one = boot("node-1", cut="0s")  # or the revoker, which reads the same file, gives no sign of life
     one.run("job")
     until(one.times, "the command does not run")

@@ -15,9 +15,9 @@ from lab_lease_nodes import Node, until
 
 from enforcer import settings
 from enforcer.cli.main import main
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.install import units
-from enforcer.keeper.watchdog_hold import Sight
+from enforcer.keeper.watchdog_hold import UseProbe
 from enforcer.settings import membership
 from tools.rig.tables import DictTables
 
@@ -26,12 +26,12 @@ pytestmark = pytest.mark.thorough
 
 @pytest.fixture(autouse=True)
 def _no_systemd_and_an_empty_gate(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Sight, "tables", lambda _: DictTables())
+    monkeypatch.setattr(UseProbe, "tables", lambda _: DictTables())
     monkeypatch.setattr(units, "has_systemd", lambda: False)
 
 
 def status(node: Node) -> dict:
-    return dict(Client(node.socket).ask("status"))
+    return dict(ControlClient(node.socket).ask("status"))
 
 
 def enforcer(node: Node, *words: str) -> int:
@@ -72,7 +72,7 @@ def test_a_node_stays_until_the_change_is_confirmed(boot: Callable[..., Node], c
     node = joined(boot("node-2", cut="0s"))
     assert enforcer(other, "lease", "acquire", "theirs") == enforcer(node, "lease", "acquire", "ours") == 0
     edit(node, node.cluster, f"{node.cluster}-typo")
-    Client(node.socket).ask("policy-reload")
+    ControlClient(node.socket).ask("policy-reload")
     told = status(node)["cluster_change"]
     assert (told["remembered"]["cluster"], told["named"]["cluster"]) == (node.cluster, f"{node.cluster}-typo")
     for program in ("keeper", "daemon"):
@@ -107,17 +107,17 @@ def test_a_command_runs_on_under_a_cut_when_the_whole_store_section_is_lost(boot
     node.start("keeper")
     began_ns = node.times()[-1]
     until(lambda: node.times()[-1] > began_ns + 6e9, "the command was ended")  # longer than the ttl
-    Client(node.socket).ask("policy-reload")
+    ControlClient(node.socket).ask("policy-reload")
     assert status(node)["cluster_change"]["named"]["kind"] == "sqlite"
     node.file.write_text(before)
-    Client(node.socket).ask("policy-reload")
+    ControlClient(node.socket).ask("policy-reload")
     assert "cluster_change" not in status(node)
 
 
 def test_endpoints_are_remembered_as_of_the_last_reload(boot: Callable[..., Node]) -> None:
     node = joined(boot("node-1", cut="0s"))
     edit(node, r"http://127.0.0.1:\d+", node.etcd)
-    Client(node.socket).ask("policy-reload")
+    ControlClient(node.socket).ask("policy-reload")
     edit(node, 'kind = "etcd"', "")
     until(lambda: settings.load(node.file).store.endpoints == (node.etcd,), "the old endpoint is remembered")
 

@@ -15,7 +15,7 @@ from lab_waiting import until
 
 from enforcer.keeper.renewals import follow
 from enforcer.model.lease import Holder
-from enforcer.settings import Store, StoreKind
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.util.clock import boot_ns
 from tools.rig.stores import make_sanlock_store
 
@@ -36,7 +36,9 @@ def test_the_deadline_follows_a_real_daemon_and_stands_still_when_that_does(tmp_
     async def scenario() -> None:
         disk = Disk(sanlock_hosts, tmp_path, ahead=1)
         store = await disk.open(Holder("node-1", "boot", "s1"))
-        chosen = Store(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=IO_TIMEOUT_S)
+        chosen = StoreSettings(
+            StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=IO_TIMEOUT_S
+        )
         task = asyncio.create_task(follow(chosen, tell, sanlock_hosts.host(1).socket))
         try:
             await asyncio.sleep(7)
@@ -77,7 +79,7 @@ def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the
     async def scenario() -> None:
         disk = Disk(sanlock_hosts, tmp_path, ahead=1)
         store = await disk.open(Holder("node-1", "boot", "s1"))
-        changed = Store(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)
+        changed = StoreSettings(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)
         task = asyncio.create_task(follow(changed, tell, sanlock_hosts.host(1).socket, joined=joined.append))
         try:
             await until(lambda: told)
@@ -96,7 +98,7 @@ def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the
     assert "with an io_timeout of 1 s, which counts, and not 20 s" in caplog.text
 
 
-def test_the_io_timeout_of_who_joined_first_counts_after_every_start_of_ours(tmp_path: Path) -> None:
+def test_the_io_timeout_of_the_node_that_joined_first_counts_after_every_start_of_ours(tmp_path: Path) -> None:
     """Another program has joined the lock space before; ours finds this host in it, with other settings."""
     (tmp_path / "hosts").mkdir()
     (tmp_path / "state").mkdir()
@@ -113,8 +115,8 @@ def test_the_io_timeout_of_who_joined_first_counts_after_every_start_of_ours(tmp
         socket, ours = sanlock_hosts.host(1).socket, replace(disk.space(1), io_timeout_s=20)
         store = make_sanlock_store(Holder("node-1", "boot", session), ours, tmp_path / "state", socket=socket)
         await store.open()
-        await until(lambda: not store.trouble)
-        chosen = Store(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)
+        await until(lambda: not store.join_problem)
+        chosen = StoreSettings(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)
         task = asyncio.create_task(follow(chosen, tell, socket))
         try:
             await until(lambda: told)

@@ -11,7 +11,7 @@ import pytest
 from lab_sanlock import Disk, SanlockHosts
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Holder, LeaseStatus
 from enforcer.stores.sanlock.area import LOCK, LOCK_AT
 from enforcer.stores.sanlock.client import SanlockDaemon, SanlockHold
 from enforcer.stores.sanlock.store import SanlockStore
@@ -51,7 +51,7 @@ def test_nobody_gets_anything_until_it_is_dead_and_nothing_of_its_own_before_it_
             assert took_s < 30
             if isinstance(answer, Granted):
                 break
-            assert answer.standing is Standing.UNKNOWN
+            assert answer.standing is LeaseStatus.UNKNOWN
             assert time.monotonic() - died < 120
             if time.monotonic() - died < 10:
                 with pytest.raises(StoreUnavailable):

@@ -18,8 +18,8 @@ from lab_sanlock import IO_TIMEOUT_S, SanlockHosts
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Guarantee, Holder, Liveness
 from enforcer.stores.sanlock import initialise
-from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
-from enforcer.stores.sanlock.client import SanlockDaemon, Space
+from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, RecordArea
+from enforcer.stores.sanlock.client import LockSpace, SanlockDaemon
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.lab.machines.faulty_disk import FaultyDisk
 from tools.rig.stores import make_sanlock_store
@@ -34,10 +34,10 @@ class Pair:
 
     def play(self, scenario):
         async def whole():
-            await initialise.make(self.disk.device(1), "c", IO_TIMEOUT_S, self.hosts.host(1).socket)
+            await initialise.initialise_area(self.disk.device(1), "c", IO_TIMEOUT_S, self.hosts.host(1).socket)
             stores = [await self.open(number) for number in (1, 2)]
             async with asyncio.timeout(60):
-                while any(store.trouble for store in stores):  # noqa: ASYNC110, they look for themselves
+                while any(store.join_problem for store in stores):  # noqa: ASYNC110, they look for themselves
                     await asyncio.sleep(0.05)
             await scenario(*stores)
 
@@ -45,7 +45,7 @@ class Pair:
 
     async def open(self, number):
         host, me = self.hosts.host(number), Holder(f"node-{number}", f"boot-{number}", "s")
-        space = Space("c", self.disk.device(number), number, IO_TIMEOUT_S)
+        space = LockSpace("c", self.disk.device(number), number, IO_TIMEOUT_S)
         store = make_sanlock_store(me, space, host.place, socket=host.socket, guarantee=lambda _: Guarantee.RESERVATION)
         await store.open()
         return store
@@ -105,7 +105,7 @@ ACCESSES = {
 @pytest.mark.parametrize(
     "kind", [pytest.param(kind, marks=[pytest.mark.soak] * bool(at)) for at, kind in enumerate(ACCESSES)]
 )
-def test_after_any_slow_or_failed_access_a_silent_holder_gets_its_time_anew_and_no_more(pair, kind, fault):
+def test_after_any_slow_or_failed_access_a_silent_holder_gets_a_fresh_timeout_and_no_more(pair, kind, fault):
     async def scenario(one, two):
         assert await gets(one, "held")
         pair.hosts.host(1).kill()
@@ -162,7 +162,7 @@ def test_a_stall_of_both_hosts_in_a_write_evicts_nobody_and_ends_no_daemon(pair,
 
 def test_both_hosts_get_leases_again_after_a_late_write_of_the_leader(pair):
     async def scenario(one, two):
-        lands, area = threading.Event(), Area(pair.disk.device(2), "c")
+        lands, area = threading.Event(), RecordArea(pair.disk.device(2), "c")
         assert await gets(two, "first")
         pair.once(lambda access: access.data and access.at == LOCK_AT, lambda: lands.wait(60))
         assert not await gets(one, "late")
@@ -178,7 +178,7 @@ def test_both_hosts_get_leases_again_after_a_late_write_of_the_leader(pair):
 
 def test_a_torn_repair_leaves_the_good_copy_and_a_retrying_standby_writes_nothing(pair):
     async def scenario(one, two):
-        area = Area(pair.disk.device(2), "c")
+        area = RecordArea(pair.disk.device(2), "c")
         for copy in (0, 1):
             assert await gets(one, f"lun-{copy}")
             good = area.read()
@@ -214,11 +214,11 @@ def test_the_watch_goes_on_while_a_dead_host_has_the_lease_on_the_records(pair):
     async def scenario(one, two):
         async def has_watched():
             await take(two, "held", 1)
-            return two.has_watched()
+            return two.has_steady_contact()
 
         assert await gets(one, "held") and not await gets(two, "held") and await two.leases()
         host = pair.hosts.host(1)
-        hold = await SanlockDaemon(host.socket).hold(Space("c", pair.disk.device(1), 1), LOCK, LOCK_AT, budget_s=30)
+        hold = await SanlockDaemon(host.socket).hold(LockSpace("c", pair.disk.device(1), 1), LOCK, LOCK_AT, budget_s=30)
         host.kill()
         hold.drop()
         await until(has_watched)

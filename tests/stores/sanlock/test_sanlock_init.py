@@ -13,11 +13,11 @@ from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 from enforcer.cli.main import main
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.stores.sanlock.area import BODY_BYTES, HOSTS, LOCK, LOCK_AT, Geometry
+from enforcer.stores.sanlock.area import BODY_BYTES, HOSTS, LOCK, LOCK_AT, AreaGeometry
 from enforcer.stores.sanlock.client import SanlockDaemon
 from enforcer.util.errors import StoreUnavailable
 
-SIZE = Geometry(HOSTS, BODY_BYTES, 0, "").end + (8 << 20)
+SIZE = AreaGeometry(HOSTS, BODY_BYTES, 0, "").end + (8 << 20)
 
 
 @pytest.mark.thorough

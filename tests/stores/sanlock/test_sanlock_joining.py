@@ -13,7 +13,7 @@ from enforcer.install import _sanlock_name
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.stores.sanlock import joining
-from enforcer.stores.sanlock.client import Space
+from enforcer.stores.sanlock.client import LockSpace
 from tools.lab.servers.sanlock import SanlockHost
 from tools.rig.stores import make_sanlock_store
 
@@ -55,7 +55,7 @@ def test_a_join_without_wdmd_gives_the_reason_and_ends_when_that_is_fixed(disk, 
         host.kill()
         host.options = ()
         host.start()
-        await comes(lambda: not store.trouble and not store.join_failure)
+        await comes(lambda: not store.join_problem and not store.join_failure)
         assert isinstance(await take(store), Granted)
 
     asyncio.run(scenario())
@@ -79,7 +79,7 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
     async def started(map_s):
         monkeypatch.setattr(joining, "_MAP_S", map_s)
         store = make_sanlock_store(
-            ME, Space(disk.name, str(link), 1, 1), root, socket=disk.hosts.host(1).socket, root=root
+            ME, LockSpace(disk.name, str(link), 1, 1), root, socket=disk.hosts.host(1).socket, root=root
         )
         await store.open()
         return store
@@ -87,12 +87,12 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
     async def scenario():
         await disk.format()
         store = await started(3600 if map_comes else 1)
-        await comes(lambda: "does not exist" in store.trouble)
+        await comes(lambda: "does not exist" in store.join_problem)
         point_to("sda")
         if map_comes:
-            await comes(lambda: "for the multipath map of sda" in store.trouble)
+            await comes(lambda: "for the multipath map of sda" in store.join_problem)
             point_to("dm-0")
-        await comes(lambda: not store.trouble)
+        await comes(lambda: not store.join_problem)
         assert isinstance(await take(store), Granted)
         assert store.single_path == ("" if map_comes else "sda")
         await store.close()
@@ -100,7 +100,7 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
             disk.hosts.host(1).kill()
         point_to("sda" if map_comes else "dm-0")
         store = await started(3600)
-        await comes(lambda: store.single_path == "sda" and not store.trouble)
+        await comes(lambda: store.single_path == "sda" and not store.join_problem)
 
     asyncio.run(scenario())
 
@@ -108,9 +108,11 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
 def test_a_daemon_with_another_link_to_the_disk_goes_on_in_the_running_session(disk):
     async def scenario():
         await (await disk.open(ME)).close()
-        store = make_sanlock_store(ME, Space(disk.name, str(link), 1, 1), disk.place, socket=disk.hosts.host(1).socket)
+        store = make_sanlock_store(
+            ME, LockSpace(disk.name, str(link), 1, 1), disk.place, socket=disk.hosts.host(1).socket
+        )
         await store.open()
-        await comes(lambda: not store.trouble)
+        await comes(lambda: not store.join_problem)
         assert isinstance(await take(store), Granted)
 
     (link := disk.place / "link").symlink_to(disk.device)

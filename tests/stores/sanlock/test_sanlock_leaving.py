@@ -18,12 +18,12 @@ from lab_sanlock import JOIN_S, Disk, SanlockHosts, create
 from enforcer import settings
 from enforcer.install import cluster_change, layout, lock_space, package
 from enforcer.install.lock_space import LockSpaces
-from enforcer.keeper.watchdog_hold import Sight
+from enforcer.keeper.watchdog_hold import UseProbe
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.node.identity import boot_id
-from enforcer.settings import Store, StoreKind, membership
-from enforcer.stores.sanlock.area import LOCK_AT, Area
+from enforcer.settings import StoreKind, StoreSettings, membership
+from enforcer.stores.sanlock.area import LOCK_AT, RecordArea
 from enforcer.stores.sanlock.client import SanlockDaemon
 from enforcer.util.errors import EnforcerError
 from tools.rig.tables import DictTables
@@ -63,7 +63,7 @@ class Node:
 
     def is_in(self) -> bool:
         """As the other nodes see it on the disk."""
-        return bool(Area(self.disk.device, self.disk.name).deltas()[1].timestamp)
+        return bool(RecordArea(self.disk.device, self.disk.name).deltas()[1].timestamp)
 
     def enforcerd_runs(self) -> bool:
         return (self.place / "enforcerd").read_text() == "active\n"
@@ -125,9 +125,9 @@ def test_a_node_that_changes_its_store_leaves(node: Node, monkeypatch: pytest.Mo
     monkeypatch.setattr(cluster_change, "LockSpaces", partial(LockSpaces, socket=node.host.socket))
     asyncio.run(node.join(boot_id(), lease=False))
     written = settings.load()
-    store = Store(StoreKind.SANLOCK, cluster=node.disk.name, device=node.disk.device, host_id=1)
+    store = StoreSettings(StoreKind.SANLOCK, cluster=node.disk.name, device=node.disk.device, host_id=1)
     membership.remember(replace(written, store=store))
-    monkeypatch.setattr(Sight, "tables", lambda _: DictTables())
+    monkeypatch.setattr(UseProbe, "tables", lambda _: DictTables())
     (note,) = cluster_change.move(settings.load(), written, None)
     assert "enforcer node retire" in note, "no daemon has run here, so the old cluster cannot be told"
     assert not node.is_in() and settings.load() == written
@@ -154,7 +154,7 @@ def test_a_removal_goes_on_and_warns_if_it_cannot_leave(node: Node, monkeypatch,
     asyncio.run(node.join(boot_id(), lease=True))
     package.remove()
     assert f"sanlock client rem_lockspace -s {node.disk.name}:1:{node.disk.device}:0" in capsys.readouterr().err
-    monkeypatch.setattr(lock_space, "_ASK_S", 0.1)
+    monkeypatch.setattr(lock_space, "_ASK_TIMEOUT_S", 0.1)
     node.host.signal(signal.SIGSTOP)
     package.remove()
     assert "did not answer" in capsys.readouterr().err and node.is_in()
@@ -169,8 +169,8 @@ def test_a_disk_that_is_silent_or_fails_proves_nothing_and_does_not_hold_a_remov
 
     for method, instead, limit_s in (("_headers", fails, 30), ("_leader", lambda *_: answers.wait(120), 0.1)):
         with monkeypatch.context() as patch:
-            patch.setattr(lock_space, "_READ_S", limit_s)
-            patch.setattr(Area, method, instead)
+            patch.setattr(lock_space, "_READ_TIMEOUT_S", limit_s)
+            patch.setattr(RecordArea, method, instead)
             package.remove()
         assert "cannot be read, so this node stays" in capsys.readouterr().err and node.is_in()
     answers.set()

@@ -21,15 +21,15 @@ from enforcer import settings
 from enforcer.cli.doctor import sanlock_checks
 from enforcer.cli.setup import pair
 from enforcer.cli.setup.pair import _has_joined
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.install import _sanlock_name, units
-from enforcer.install.pair.services import OPTIONS, Services
+from enforcer.install.pair.services import OPTIONS, PairServices
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.policy import parse
 from enforcer.settings import membership
 from enforcer.stores.sanlock import initialise
-from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.area import RecordArea
 from enforcer.util.errors import Exit
 from tools.lab.machines.images import CHECKOUT
 from tools.lab.servers.sanlock import program
@@ -74,7 +74,7 @@ class Node:
 
     def set_up(self, host_id: int, *more: str) -> Said:
         self._patch.setattr(settings, "DEFAULT_PATH", str(self.file))
-        self._patch.setattr(pair, "Services", lambda: Services(self.run, self.root))
+        self._patch.setattr(pair, "PairServices", lambda: PairServices(self.run, self.root))
         return enforcer("setup", "--pair", self._disk.device, "--host-id", host_id, "--reserve", "wwn-0x5*", *more)
 
     def untouched(self) -> bool:
@@ -102,11 +102,11 @@ def one(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 
 def first_token(disk: Disk) -> int:
-    return Area(disk.device, disk.name).read().geometry.first_token
+    return RecordArea(disk.device, disk.name).read().geometry.first_token
 
 
 def is_blank(disk: Disk) -> bool:
-    return Area(disk.device, disk.name).occupied() == ("", False)
+    return RecordArea(disk.device, disk.name).format_blocker() == ("", False)
 
 
 def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: Node, monkeypatch) -> None:
@@ -150,7 +150,7 @@ def test_a_stop_comes_before_any_step(one: Node) -> None:
 
 
 @pytest.mark.soak
-def test_a_node_of_another_cluster_is_told_that_it_moves(one: Node, monkeypatch) -> None:
+def test_a_node_of_another_cluster_is_warned_that_it_moves(one: Node, monkeypatch) -> None:
     monkeypatch.setattr(units, "requiring", lambda _: [])
     paths = "[paths]\n" + "".join(f'{name} = "{one.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
     one.file.write_text(one.file.read_text().replace("[paths]\n", paths))
@@ -229,7 +229,9 @@ def test_the_io_timeout_reaches_the_disk_the_settings_and_the_other_node(disk: D
     said = one.set_up(1, "--yes", "--io-timeout", "5").out
     assert "over 15 s can be evicted" in said and "--io-timeout 5s\n" in said
     assert one.set_up(1, "--yes").code == Exit.OK
-    assert settings.load(one.file).store.io_timeout_s == Area(disk.device, disk.name).deltas()[2].io_timeout_s == 5
+    assert (
+        settings.load(one.file).store.io_timeout_s == RecordArea(disk.device, disk.name).deltas()[2].io_timeout_s == 5
+    )
 
 
 def test_an_old_sanlock_is_warned_of_and_gets_its_name_at_each_start(one: Node) -> None:
@@ -242,17 +244,19 @@ def test_an_old_sanlock_is_warned_of_and_gets_its_name_at_each_start(one: Node) 
 
 def test_doctor_warns_of_an_old_sanlock_and_of_its_name_until_it_has_one(one: Node) -> None:
     one.answers["cat"] = "[Service]\nExecStart=/usr/sbin/sanlock daemon\n"
-    version, name = sanlock_checks.of_node(Services(one.run, one.root), one.root)
+    version, name = sanlock_checks.node_warnings(PairServices(one.run, one.root), one.root)
     assert "3.8.5" in version[0] and "our_host_name" in name[1]
     (one.root / "etc/sanlock").mkdir()
     (one.root / "etc/sanlock/sanlock.conf").write_text("our_host_name = node-1\n")
-    assert [*sanlock_checks.of_node(Services(one.run, one.root), one.root)] == [version]
-    assert not [*sanlock_checks.of_version(lambda _: (0, "3.9.5"))]
+    assert [*sanlock_checks.node_warnings(PairServices(one.run, one.root), one.root)] == [version]
+    assert not [*sanlock_checks.version_warnings(lambda _: (0, "3.9.5"))]
 
 
 def test_a_failed_join_ends_the_wait_with_its_reason(one: Node, monkeypatch) -> None:
     monkeypatch.setattr(pair, "_has_joined", _has_joined)
-    monkeypatch.setattr(Client, "ask", lambda *_: {"store": {"join_failure": "cannot join as host id 1: no wdmd"}})
+    monkeypatch.setattr(
+        ControlClient, "ask", lambda *_: {"store": {"join_failure": "cannot join as host id 1: no wdmd"}}
+    )
     said = one.set_up(1, "--yes")
     assert said.code == 1 and "no wdmd" in said.err
 

@@ -19,8 +19,8 @@ from lab_sanlock import JOIN_S, Disk, SanlockHosts
 from test_sanlock_store import GEOMETRY, held, must_take, play, scribble, take
 
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.disks.volumes import METADATA, inside
-from enforcer.model.lease import Claim, Denied, Granted, Standing
+from enforcer.model.disks.volumes import METADATA, child_resource
+from enforcer.model.lease import Claim, Denied, Granted, LeaseStatus
 from enforcer.stores.sanlock import area
 from enforcer.stores.sanlock.area import BLOCK, COPIES
 from enforcer.stores.sanlock.store import SanlockStore
@@ -59,7 +59,7 @@ class Looks:
         assert await first == ()
 
 
-def test_ten_callers_behind_a_look_share_the_next_one_and_see_what_was_written_before_they_asked(
+def test_ten_callers_behind_a_read_share_the_next_one_and_see_what_was_written_before_they_asked(
     sanlock_hosts: SanlockHosts, tmp_path: Path
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
@@ -86,7 +86,7 @@ def test_a_caller_behind_a_step_sees_that_step(sanlock_hosts: SanlockHosts, tmp_
     play(sanlock_hosts, tmp_path, scenario)
 
 
-def test_damage_since_the_last_look_reaches_each_caller(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+def test_damage_since_the_last_read_reaches_each_caller(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         async with Looks(one).under_way():
             for copy in COPIES:
@@ -99,7 +99,7 @@ def test_damage_since_the_last_look_reaches_each_caller(sanlock_hosts: SanlockHo
 
 async def together(store: SanlockStore, *calls: Awaitable[Any]) -> list[Any]:
     """Let all calls wait for their turn before the first has it. An error is the answer of its call."""
-    async with store._queue._turn:
+    async with store._queue._lock:
         answers = asyncio.gather(*calls, return_exceptions=True)
         async with asyncio.timeout(JOIN_S):
             while len(store._queue._waiting) < len(calls):  # noqa: ASYNC110 - no event tells of it
@@ -120,7 +120,7 @@ def test_changes_of_different_luns_share_a_step_and_each_gets_its_own_answer(
         names = [f"wwn-{number}" for number in range(20)]
         others = take(one, "theirs"), release(one, "old", old.token), release(one, "never", old.token)
         refused, released, lost, *granted = await together(one, *others, *(take(one, name) for name in names))
-        assert isinstance(refused, Denied) and refused.standing is not Standing.UNKNOWN
+        assert isinstance(refused, Denied) and refused.standing is not LeaseStatus.UNKNOWN
         assert released is None and isinstance(lost, LeaseLost)
         assert {each.token for each in granted} == {theirs.token + 1}
         assert [[str(lease.resource) for lease in each.leases] for each in granted] == [[name] for name in names]
@@ -176,16 +176,16 @@ def test_a_shared_write_that_fails_grants_nothing_and_what_it_left_gets_a_new_to
     sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        write = area.Area.write
+        write = area.RecordArea.write
 
         def unconfirmed(*arguments: Any, end_s: float) -> None:
             monkeypatch.undo()
             write(*arguments, end_s=end_s)
             raise StoreUnavailable("the path has failed")
 
-        monkeypatch.setattr(area.Area, "write", unconfirmed)
+        monkeypatch.setattr(area.RecordArea, "write", unconfirmed)
         answers = await together(one, take(one, "a"), take(one, "b"))
-        assert [(each.standing, each.reason) for each in answers] == 2 * [(Standing.UNKNOWN, "the path has failed")]
+        assert [(each.standing, each.reason) for each in answers] == 2 * [(LeaseStatus.UNKNOWN, "the path has failed")]
         (left,) = await two.leases("b")
         again = await must_take(one, "b")
         assert again.fresh and again.token > left.lease.token
@@ -199,7 +199,9 @@ def test_the_leases_of_an_lvm_command_share_their_token_with_no_other_grant(
     """The disks of all metadata leases with one token keep each of them, and other nodes wait for that."""
 
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        commands = (one.acquire(frozenset({Claim(inside(ResourceId(x), METADATA))}), {}, budget_s=JOIN_S) for x in "ab")
+        commands = (
+            one.acquire(frozenset({Claim(child_resource(ResourceId(x), METADATA))}), {}, budget_s=JOIN_S) for x in "ab"
+        )
         first, second, *mounts = await together(one, *commands, take(one, "c"), take(one, "d"))
         assert first.token < second.token < mounts[0].token == mounts[1].token
 

@@ -17,8 +17,8 @@ from released_versions import V0_2, V0_6, Version, each_version, since_0_2b, sti
 
 from enforcer.model.disks.disk_facts import MOVED
 from enforcer.model.lease import Guarantee
-from enforcer.model.reservations.roster import Member, Role
-from enforcer.stores.sanlock.area import Area
+from enforcer.model.reservations.roster import RosterMember, RosterRole
+from enforcer.stores.sanlock.area import RecordArea
 from enforcer.stores.sanlock.records import load
 
 # The archive holds the modules that this program loads, from ``git archive --format=zip 92dfc30``.
@@ -53,17 +53,17 @@ def unpack(version: Version, place: Path) -> str:
 @each_version
 def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> None:
     program, before = version.program, version.answers["records"]["sanlock"]
-    records = load(Area(unpack(version, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(version, tmp_path), "c1").read().body)
     assert [program.lease(lease) for lease in records.leases] == [said.partition(": ")[2] for said in before["leases"]]
     assert [program.holder(entry.holder) for entry in records.nodes.values()] == [
         said.partition(",")[0] for said in before["nodes"] if ", True" in said
     ]
     assert [f"{node} {boot} {at}" for (node, boot), (_by, at) in records.fenced.items()] == before["fences"]
-    assert [f"{lun}: {node} {token}" for lun, (node, token) in records.turns.items()] == before["last grants"]
+    assert [f"{lun}: {node} {token}" for lun, (node, token) in records.last_grants.items()] == before["last grants"]
 
 
 def test_the_mark_of_a_move_is_read(tmp_path: Path) -> None:
-    records = load(Area(unpack(V0_6, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(V0_6, tmp_path), "c1").read().body)
     moved = [entry.holder.node for entry in records.nodes.values() if MOVED in entry.luns]
     assert moved == V0_6.answers["records"]["sanlock"]["moved"] != []
 
@@ -71,9 +71,9 @@ def test_the_mark_of_a_move_is_read(tmp_path: Path) -> None:
 @since_0_2b
 def test_rosters_and_clean_releases_are_what_they_were(version: Version, tmp_path: Path) -> None:
     before = version.answers["records"]["sanlock"]["rosters"]
-    records = load(Area(unpack(version, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(version, tmp_path), "c1").read().body)
     assert still(version.program.plain(records.rosters), before) == before != {}
-    assert records.cleans == (version.program.CLEAN,)
+    assert records.clean_releases == (version.program.CLEAN,)
 
 
 @each_version
@@ -95,9 +95,9 @@ def test_a_released_node_that_writes_keeps_rosters_and_guarantees(tmp_path: Path
 
     async def scenario(cluster: Cluster) -> None:
         node = await cluster.boot("node-1")
-        member = Member("node-1", node.holder.boot_id, 1 << 63 | 5, Role.WRITER, ("iqn.2026-01.test:one",))
+        member = RosterMember("node-1", node.holder.boot_id, 1 << 63 | 5, RosterRole.WRITER, ("iqn.2026-01.test:one",))
         await node.must_take("wwn-0xa")
-        await node.store.rosters().change("wwn-0xa", lambda roster: roster.entering(member))
+        await node.store.rosters().change("wwn-0xa", lambda roster: roster.with_member(member))
         command = [sys.executable, "-S", "-P", "-c", OLD_NODE, disk.name, disk.device, tmp_path]
         said = await asyncio.to_thread(
             subprocess.check_output,
@@ -106,7 +106,7 @@ def test_a_released_node_that_writes_keeps_rosters_and_guarantees(tmp_path: Path
             text=True,
         )
         assert said.split() == ["Denied", "Granted", f"{OLD_CODE}/enforcer/__init__.py"]
-        assert await node.store.rosters().all() == {"wwn-0xa": (member,)}
+        assert await node.store.rosters().read_all() == {"wwn-0xa": (member,)}
         assert [held.lease.guarantee for held in await node.store.leases()] == [Guarantee.RESERVATION, Guarantee.NONE]
         assert set(await node.store.last_grants()) == {"wwn-0xa", "wwn-0xb"}
 

@@ -13,8 +13,8 @@ from lab_cluster import Cluster, until
 from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 
 from enforcer.model.lease import Guarantee, Liveness
-from enforcer.model.reservations.roster import Member, Role
-from enforcer.stores.sanlock.area import Area
+from enforcer.model.reservations.roster import RosterMember, RosterRole
+from enforcer.stores.sanlock.area import RecordArea
 
 
 @pytest.fixture
@@ -47,11 +47,14 @@ def test_only_reserved_leases_are_preemptible_while_their_host_does_not_renew(pa
 
 def test_only_a_change_that_changes_something_takes_a_step_and_only_one(pair) -> None:
     async def scenario(cluster: Cluster) -> None:
-        rosters, area = (await cluster.boot("node-1")).store.rosters(), Area(cluster.disk.device, cluster.disk.name)
-        member, before = Member("node-1", "boot-of-node-1", 1, Role.IDLE), area.leader().lver
+        rosters, area = (
+            (await cluster.boot("node-1")).store.rosters(),
+            RecordArea(cluster.disk.device, cluster.disk.name),
+        )
+        member, before = RosterMember("node-1", "boot-of-node-1", 1, RosterRole.IDLE), area.leader().lver
         for _ in range(2):
-            await rosters.change("a", lambda roster: roster.entering(member))
-            await rosters.all()
+            await rosters.change("a", lambda roster: roster.with_member(member))
+            await rosters.read_all()
         assert area.leader().lver == before + 1
 
     play(pair, scenario)

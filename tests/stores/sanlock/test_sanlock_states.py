@@ -12,9 +12,9 @@ from lab_states import entries
 from test_sanlock_store import holder, must_take, play
 
 from enforcer.health import peers
-from enforcer.model.node_state import Guard, LunGuard
+from enforcer.model.node_state import GuardLevel, LunGuard
 from enforcer.stores.sanlock import states
-from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.area import RecordArea
 from enforcer.stores.sanlock.client import SanlockDaemon
 from enforcer.stores.sanlock.records import load
 from enforcer.stores.sanlock.store import SanlockStore
@@ -25,17 +25,17 @@ pytestmark = pytest.mark.thorough
 
 async def known(store: SanlockStore) -> set[str]:
     """The nodes whose states a round finds."""
-    return {peer.node for peer in peers.peers_of(await store.nodes()) if peer.state is not None}
+    return {peer.node for peer in peers.peers_from_records(await store.nodes()) if peer.state is not None}
 
 
 async def tell(*stores: SanlockStore) -> None:
     for store in stores:
-        await store.publish(entries(store.holder.boot_id, a=Guard.ENFORCE), "p")
+        await store.publish(entries(store.holder.boot_id, a=GuardLevel.ENFORCE), "p")
 
 
-def test_states_give_way_to_all_else_and_return(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+def test_states_yield_to_all_else_and_return(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        area = Area(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name)
 
         async def fill(to_bytes: int) -> None:
             await two.publish(frozenset({"x"}), "p")
@@ -57,7 +57,7 @@ def test_states_give_way_to_all_else_and_return(sanlock_hosts: SanlockHosts, tmp
         assert await known(one) == {"node-1"}
 
         with pytest.MonkeyPatch.context() as as_0_3:
-            as_0_3.setattr(states, "must_go", lambda *_: False)
+            as_0_3.setattr(states, "must_drop_states", lambda *_: False)
             await fill(BODY_BYTES * 8 // 10)
             assert await known(two) == {"node-1"}
         await two.close()
@@ -68,14 +68,14 @@ def test_states_give_way_to_all_else_and_return(sanlock_hosts: SanlockHosts, tmp
 
 
 def test_a_state_is_small_and_ends_when_its_host_joins_again(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
-    volumes = LunGuard(Guard.OFF, tuple(((f"volume-{n:032}",), Guard.ENFORCE) for n in range(40)))
+    volumes = LunGuard(GuardLevel.OFF, tuple(((f"volume-{n:032}",), GuardLevel.ENFORCE) for n in range(40)))
 
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        area = Area(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name)
         await two.publish(entries(two.holder.boot_id, a=volumes), "p")
         told = [each for each in load(area.read().body).nodes["node-2"].luns if each.startswith("about-disk:")]
         assert 0 < len(json.dumps(told)) <= 1024
-        assert peers.peers_of(await one.nodes())[0].guards == {"a": LunGuard(Guard.PARTS)}
+        assert peers.peers_from_records(await one.nodes())[0].guards == {"a": LunGuard(GuardLevel.PARTS)}
 
         await two.close()
         await disk.leave(2)
@@ -87,7 +87,7 @@ def test_a_state_is_small_and_ends_when_its_host_joins_again(sanlock_hosts: Sanl
         assert await known(one) == {"node-2"}, "it is silent, and this is what it said last"
 
         await (await disk.open(holder("node-2", "second-boot"))).close()  # its daemon ends before its first step
-        (peer,) = peers.peers_of(await one.nodes())
+        (peer,) = peers.peers_from_records(await one.nodes())
         assert peer.live and peer.luns == {"a"} and peer.state is None
 
     play(sanlock_hosts, tmp_path, scenario)

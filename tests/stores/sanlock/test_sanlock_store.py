@@ -15,11 +15,11 @@ import pytest
 from lab_sanlock import BODY_BYTES, FIRST_TOKEN, JOIN_S, Disk, SanlockHosts
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Holder, LeaseStatus
 from enforcer.stores.sanlock import area as sanlock_area
 from enforcer.stores.sanlock import lock as sanlock_lock
 from enforcer.stores.sanlock import store as sanlock_store
-from enforcer.stores.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, Area, Geometry, Leader
+from enforcer.stores.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, AreaGeometry, Leader, RecordArea
 from enforcer.stores.sanlock.client import SanlockDaemon, SanlockHold
 from enforcer.stores.sanlock.queue import TRIES
 from enforcer.stores.sanlock.store import SanlockStore
@@ -28,7 +28,7 @@ from tools.rig.stores import make_sanlock_store
 
 pytestmark = pytest.mark.thorough
 
-GEOMETRY = Geometry(8, BODY_BYTES, FIRST_TOKEN, "")
+GEOMETRY = AreaGeometry(8, BODY_BYTES, FIRST_TOKEN, "")
 WRITE_ID_AT = 176  # in struct leader_record, behind what its checksum covers
 
 
@@ -49,7 +49,7 @@ async def must_take(store: SanlockStore, name: str) -> Granted:
 
 async def unknown(store: SanlockStore, name: str, *, budget_s: float = 5.0) -> str:
     answer = await take(store, name, budget_s=budget_s)
-    assert isinstance(answer, Denied) and answer.standing is Standing.UNKNOWN, answer
+    assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN, answer
     assert answer.remedy
     return answer.reason
 
@@ -133,55 +133,55 @@ def test_without_its_daemon_a_node_gets_nothing_and_sees_everything_and_joins_ag
     play(sanlock_hosts, tmp_path, scenario)
 
 
-def test_a_write_that_comes_after_the_lease_was_given_away_undoes_nothing_and_is_told(
+def test_a_write_that_comes_after_the_lease_was_given_away_undoes_nothing_and_is_reported(
     sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Paused between the last look at the lease and the write, for as long as the host takes to count as dead."""
 
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         loop = asyncio.get_running_loop()
-        looked = Area._still
+        looked = RecordArea._require_lease
         paused = threading.Event()
 
         async def meanwhile() -> None:
             assert one_holds is not None
-            await one_holds.give_back(budget_s=5)  # as sanlock does for a host that is dead
+            await one_holds.release(budget_s=5)  # as sanlock does for a host that is dead
             await must_take(two, "a")
 
-        def pause(area: Area, fd: int, lease: Leader) -> None:
+        def pause(area: RecordArea, fd: int, lease: Leader) -> None:
             looked(area, fd, lease)
             if lease.host_id == 1 and not paused.is_set():
                 paused.set()
                 asyncio.run_coroutine_threadsafe(meanwhile(), loop).result(20)
 
         one_holds = None
-        take_lease = one._lock.take
+        take_lease = one._lock.acquire
 
         async def hold(end: float) -> Any:
             nonlocal one_holds
             one_holds = await take_lease(end)
             return one_holds
 
-        monkeypatch.setattr(one._lock, "take", hold)
-        monkeypatch.setattr(Area, "_still", pause)
+        monkeypatch.setattr(one._lock, "acquire", hold)
+        monkeypatch.setattr(RecordArea, "_require_lease", pause)
         assert "written too late" in await unknown(one, "a", budget_s=30)
         assert paused.is_set()
         assert await held(one) == await held(two) == {("a", "node-2")}
         answer = await take(one, "a")
-        assert isinstance(answer, Denied) and answer.standing is Standing.ELSEWHERE
+        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE
 
     play(sanlock_hosts, tmp_path, scenario)
 
 
-def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_write_but_not_after_it(
+def test_a_step_restarts_if_a_slow_bidder_sets_the_leader_back_before_the_write_but_not_after_it(
     sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         async def late_commit(winner: int) -> Callable[[], None]:
             """The leader of a real ballot, as the other host writes it if it has finished that ballot too."""
-            hold = await (one, two)[winner - 1]._lock.take(time.monotonic() + 30)
+            hold = await (one, two)[winner - 1]._lock.acquire(time.monotonic() + 30)
             record = bytearray(keep(disk, LOCK_AT, 512))
-            await hold.give_back(budget_s=30)
+            await hold.release(budget_s=30)
             record[WRITE_ID_AT] = 3 - winner
             return lambda: scribble(disk, LOCK_AT, bytes(record))
 
@@ -196,7 +196,7 @@ def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_wr
             monkeypatch.setattr(owner, name, late)
 
         monkeypatch.setattr(sanlock_lock, "ASK_AGAIN_S", 0.05)
-        once_before(Area, "write", await late_commit(1))
+        once_before(RecordArea, "write", await late_commit(1))
         grants = [await must_take(one, "before-the-write")]
         once_before(SanlockHold, "__init__", await late_commit(2))
         grants.append(await must_take(one, "before-the-read"))
@@ -213,7 +213,7 @@ def test_nobody_reads_what_is_written_and_does_not_count_yet(
     sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        loop, looked = asyncio.get_running_loop(), Area._still
+        loop, looked = asyncio.get_running_loop(), RecordArea._require_lease
         looks, seen = 0, list[object]()
 
         async def read() -> None:
@@ -224,14 +224,14 @@ def test_nobody_reads_what_is_written_and_does_not_count_yet(
                 except StoreUnavailable as error:
                     seen.append(error)
 
-        def pause(area: Area, fd: int, lease: Leader) -> None:
+        def pause(area: RecordArea, fd: int, lease: Leader) -> None:
             nonlocal looks
             looks += lease.host_id == 2
             if looks == 2:  # all is written
                 asyncio.run_coroutine_threadsafe(read(), loop).result(20)
             looked(area, fd, lease)
 
-        monkeypatch.setattr(Area, "_still", pause)
+        monkeypatch.setattr(RecordArea, "_require_lease", pause)
         answer = await take(two, "a", budget_s=20)
         assert isinstance(answer, Granted)
         assert [type(what) for what in seen] == [StoreUnavailable]
@@ -245,7 +245,7 @@ def test_nothing_is_written_under_a_lease_that_was_given_away_nor_for_a_caller_w
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         await must_take(one, "a")
-        area = Area(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name)
         mine = area.leader()
         await must_take(two, "b")
         before = keep(disk, HEAD_AT, disk_end() - HEAD_AT)
@@ -258,7 +258,7 @@ def test_nothing_is_written_under_a_lease_that_was_given_away_nor_for_a_caller_w
             with pytest.raises(StoreUnavailable, match="too long"):
                 area.write(mine, FIRST_TOKEN + mine.lver, b"{}", end_s=time.monotonic() - 0.1)
         finally:  # sanlock kills whoever still holds a lease in a lock space that is left
-            await hold.give_back(budget_s=5)
+            await hold.release(budget_s=5)
         assert keep(disk, HEAD_AT, disk_end() - HEAD_AT) == before
 
     play(sanlock_hosts, tmp_path, scenario)
@@ -303,9 +303,7 @@ def test_if_the_newest_bodies_are_gone_the_older_ones_of_another_host_do_not_cou
     play(sanlock_hosts, tmp_path, scenario)
 
 
-def test_a_half_written_change_is_written_whole_by_whoever_comes_next(
-    sanlock_hosts: SanlockHosts, tmp_path: Path
-) -> None:
+def test_a_half_written_change_is_written_whole_by_the_next_writer(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         granted = await must_take(one, "a")
         scribble(disk, GEOMETRY.body_at(1, 1), b"x")
@@ -316,7 +314,7 @@ def test_a_half_written_change_is_written_whole_by_whoever_comes_next(
     play(sanlock_hosts, tmp_path, scenario)
 
 
-def test_an_area_or_a_lease_that_was_set_back_is_not_believed(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+def test_an_area_or_a_lease_that_was_set_back_is_not_trusted(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         await must_take(one, "a")
         lock = keep(disk, LOCK_AT, MIB)
@@ -342,7 +340,7 @@ def test_records_that_do_not_fit_are_refused_and_change_nothing(sanlock_hosts: S
         await must_take(two, "a")
         claims = frozenset(Claim(ResourceId(f"lun-{n}")) for n in range(600))
         answer = await one.acquire(claims, {"fstype": "ext4"}, budget_s=10)
-        assert isinstance(answer, Denied) and answer.standing is Standing.UNKNOWN and "do not fit" in answer.reason
+        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN and "do not fit" in answer.reason
         assert await held(one) == {("a", "node-2")}
 
     play(sanlock_hosts, tmp_path, scenario)

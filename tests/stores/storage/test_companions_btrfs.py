@@ -14,7 +14,7 @@ from lab_images import sparse, tool
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import sysfs
 from enforcer.storage.filesystems import superblocks
-from enforcer.storage.filesystems.companions import Companions, companions
+from enforcer.storage.filesystems.companions import Companions, find_companions
 from tools.rig.disks import Does
 from tools.rig.machine import Machine
 
@@ -36,7 +36,7 @@ def test_btrfs_with_a_member_missing(btrfs: Disks) -> None:
     assert btrfs.look("btrfs", present=present).problem == sentence + ", and 1 more cannot be read"
 
 
-def test_btrfs_that_is_whole_does_not_mind_a_broken_stranger(btrfs: Disks) -> None:
+def test_btrfs_that_is_whole_ignores_a_broken_stranger(btrfs: Disks) -> None:
     btrfs.fail(Does.READ, C)
     assert btrfs.look("btrfs", present=(A, B, C)) == Companions((B,))
 
@@ -75,7 +75,7 @@ def test_btrfs_copies_of_another_member_are_all_taken_and_count_once(btrfs: Disk
     assert btrfs.look("btrfs") == Companions((B, C), f"2 of 3 devices of the btrfs {UUID} are visible")
 
 
-def test_btrfs_the_newest_superblock_tells_the_number_of_devices(btrfs: Disks) -> None:
+def test_btrfs_the_newest_superblock_gives_the_number_of_devices(btrfs: Disks) -> None:
     btrfs.put(B, 65536 + 136, struct.pack("<Q", 3)).put(B, 65536 + 72, struct.pack("<Q", 1 << 40))
     assert btrfs.look("btrfs") == Companions((B,), f"2 of 3 devices of the btrfs {UUID} are visible")
     btrfs.put(B, 65536 + 72, struct.pack("<Q", 1))
@@ -98,7 +98,7 @@ def test_btrfs_where_btrfstune_and_the_reader_agree_on_the_metadata_uuid(tmp_pat
     image = sparse(tmp_path / "one", 130)
     tool("mkfs.btrfs", "-q", "-U", UUID, image)
     tool("btrfstune", "-f", "-M", NEW, image)
-    own = superblocks.btrfs(Disks().image(A, image).peek(A, 65536, 4096))
+    own = superblocks.parse_btrfs(Disks().image(A, image).peek(A, 65536, 4096))
     assert own is not None and (own.fsid.hex(), own.metadata_uuid, own.num_devices, own.devid) == (
         NEW.replace("-", ""),
         RAW,
@@ -184,5 +184,5 @@ def test_a_list_of_devices_that_cannot_be_had_is_a_problem(btrfs: Disks) -> None
     def unreadable() -> Sequence[DevNum]:
         raise sysfs.Unreadable("cannot list sys/dev/block")
 
-    found = companions(A, "btrfs", b"", resolve=lambda _: None, all_devices=unreadable, disks=btrfs)
+    found = find_companions(A, "btrfs", b"", resolve=lambda _: None, all_devices=unreadable, disks=btrfs)
     assert found == Companions((), "cannot determine the companions of 8:0: cannot list sys/dev/block")

@@ -103,7 +103,7 @@ def test_ext4_where_tune2fs_and_the_reader_agree_on_the_stored_options(tmp_path:
     image = sparse(tmp_path / "fs", 8)
     tool("mkfs.ext4", "-q", "-F", image)
     tool("tune2fs", "-E", "mount_opts=journal_dev=0x810", image)
-    own = superblocks.ext4(image.read_bytes()[1024:2048])
+    own = superblocks.parse_ext4(image.read_bytes()[1024:2048])
     assert own is not None and own.options == b"journal_dev=0x810" and own.journal_inode == 8
 
 

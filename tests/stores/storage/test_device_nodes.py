@@ -151,4 +151,4 @@ def test_policy_which_follows_the_links_that_fstab_and_udev_name(tmp_path: Path,
         path = machine.root / "dev/disk" / link
         path.parent.mkdir(parents=True)
         path.symlink_to("../../vda")
-    assert find(name, machine.ids().all(), machine.root).name == "vda"
+    assert find(name, machine.ids().resolve_all(), machine.root).name == "vda"

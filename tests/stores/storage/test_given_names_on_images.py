@@ -14,7 +14,7 @@ from lab_images import sparse, tool
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.settings import parse
-from enforcer.storage.identity.given_names import find_names
+from enforcer.storage.identity.given_names import make_name_resolver
 from enforcer.storage.identity.resolve import Identities
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine
@@ -32,9 +32,9 @@ def name(machine: Machine, image: Path, known_by: str) -> str:
     machine.plain("vdb", str(VDB))
     disks = LabDisks(machine.root)
     disks.load(VDB, image)
-    given = find_names(parse(f"[disks]\ndb = '{known_by}'", "f").disks.names, disks, "n1")
+    given = make_name_resolver(parse(f"[disks]\ndb = '{known_by}'", "f").disks.names, disks, "n1")
     identities = Identities(machine.root, node="n1", given=given)
-    identities.learn_all()
+    identities.read_all_names()
     return str(identities.resolve(VDB).resources[0])
 
 

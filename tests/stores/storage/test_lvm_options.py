@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 
 from enforcer.storage.lvm import options
-from enforcer.storage.lvm.options import NotUnderstood, Option
+from enforcer.storage.lvm.options import LvmOption, NotUnderstood
 
 
-def of_lvm(command: str, settings: Path) -> dict[str, Option]:
+def of_lvm(command: str, settings: Path) -> dict[str, LvmOption]:
     """From the lines of its help that show one optional option each. It reads no device."""
     environment = os.environ | {"PATH": f"{os.environ.get('PATH', '')}:/usr/sbin", "LVM_SYSTEM_DIR": str(settings)}
     line = ["lvm", command, "--longhelp"]
     said = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=30, check=True).stdout
     found = re.findall(r"^\t(?:\[ |\( |  ) *(?:-(\w)\|)?--(\w+)( [^])])?", said, re.MULTILINE)
     found += re.findall(r"^  \w+ -(a)\|--(all)()$", said, re.MULTILINE)  # it stands in the place of the arguments
-    return {name: Option(letter, name, bool(value)) for letter, name, value in found}
+    return {name: LvmOption(letter, name, bool(value)) for letter, name, value in found}
 
 
 def read_as(command: str, word: str) -> set[tuple[str, bool]]:

@@ -25,7 +25,7 @@ def lvm_says(directory: Path) -> str:
 
 
 def ours(directory: Path) -> str:
-    return "".join(system_id.learn(Path("/"), os.uname().nodename, str(directory)).ids)
+    return "".join(system_id.read_system_ids(Path("/"), os.uname().nodename, str(directory)).ids)
 
 
 FILE = 'global { system_id_source = "file" system_id_file = "DIR/id" }'
@@ -78,7 +78,7 @@ def test_each_source(tmp_path: Path, files: dict[str, str]) -> None:
     ],
     ids=str,
 )
-def test_each_way_to_write_it(tmp_path: Path, files: dict[str, str]) -> None:
+def test_each_spelling_of_it(tmp_path: Path, files: dict[str, str]) -> None:
     same(tmp_path, files)
 
 

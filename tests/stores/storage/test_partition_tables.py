@@ -26,12 +26,12 @@ def disks() -> LabDisks:
 def test_the_table_on_the_disk_is_read(disks: LabDisks, label: str) -> None:
     table = f"label: {label}\nstart=2048, size=8192\nsize=4096\n"
     subprocess.run(["sfdisk", "--quiet", disks.path(DISK)], input=table.encode(), check=True)
-    assert parttable.on_disk(disks, DISK) == {1: (2048, 8192), 2: (10240, 4096)}
+    assert parttable.read_disk_table(disks, DISK) == {1: (2048, 8192), 2: (10240, 4096)}
 
 
 def test_logical_partitions_are_read(disks: LabDisks) -> None:
     table = b"label: dos\nstart=2048, size=20480, type=5\nstart=4096, size=2048\n"
     subprocess.run(["sfdisk", "--quiet", disks.path(DISK)], input=table, check=True)
-    found = parttable.on_disk(disks, DISK)
+    found = parttable.read_disk_table(disks, DISK)
     assert found[5] == (4096, 2048)
-    assert parttable.agrees((1, 2048, 2), found), "the kernel lets an extended partition be two sectors"
+    assert parttable.matches_table((1, 2048, 2), found), "the kernel lets an extended partition be two sectors"

@@ -18,10 +18,10 @@ from enforcer.storage.marks import recovery
 MOUNTED = "feature needs_recovery"
 
 
-def changed(image: Path, *commands: str) -> recovery.State | None:
+def changed(image: Path, *commands: str) -> recovery.Ext4MountState | None:
     for command in commands:
         tool("debugfs", "-w", "-R", command, image)
-    return recovery.state(image.read_bytes()[: recovery.HEAD_BYTES])
+    return recovery.parse_state(image.read_bytes()[: recovery.HEAD_BYTES])
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_only_a_mount_after_the_release_is_a_mark(tmp_path: Path, since: tuple[s
     before = changed(image, "ssv mnt_count 5", "ssv mtime @1800000000")
     assert before is not None and (before.mounts, before.mounted_s, before.needs_recovery) == (5, 1800000000, False)
     record = CleanRelease(ResourceId("wwn-a"), "node-1", "then", str(before))
-    assert bool(recovery.marks(changed(image, *since), record, "/dev/sdb")) is vetoes
+    assert bool(recovery.find_marks(changed(image, *since), record, "/dev/sdb")) is vetoes
 
 
 @pytest.mark.parametrize("options", ["^has_journal", "mmp"])
@@ -55,8 +55,8 @@ def test_without_a_journal_or_with_mmp_nothing_is_recorded(tmp_path: Path, optio
 
 @given(st.binary(min_size=1024, max_size=1024), st.text(max_size=30), st.integers(0, 2048))
 def test_any_superblock_and_any_record_give_an_answer(data: bytes, text: str, length: int) -> None:
-    state = recovery.state((bytes(1024) + data[:0x38] + b"\x53\xef" + data[0x3A:])[:length])
+    state = recovery.parse_state((bytes(1024) + data[:0x38] + b"\x53\xef" + data[0x3A:])[:length])
     for said in (text, f"ext4 {text} 1 {text}", str(state)):
         record = CleanRelease(ResourceId("wwn-a", ("p1",)), "node-1", "then", said, ((2048, 8),))
-        assert clean_release.read(record.written()) == record
-        assert len(recovery.marks(state, record, "/dev/sdb")) <= (said != str(state))
+        assert clean_release.read(record.as_json()) == record
+        assert len(recovery.find_marks(state, record, "/dev/sdb")) <= (said != str(state))

@@ -16,8 +16,8 @@ from veto_disks import Image
 from veto_marks import MIB, anything, bounded, only, owners, seen
 
 from enforcer.storage.marks import mmp, ocfs2
-from enforcer.storage.marks.local import Local
-from enforcer.storage.marks.look import HEAD_BYTES, look
+from enforcer.storage.marks.local import LocalNames
+from enforcer.storage.marks.look import HEAD_BYTES, read_all_marks
 
 
 @pytest.fixture(scope="session")
@@ -39,13 +39,13 @@ def test_a_clean_ext4_has_no_mark(ext4: Ext4) -> None:
 def test_a_mounted_ext4_names_node_and_device(ext4: Ext4) -> None:
     mark = only(ext4.mounted("node-2", time_s=1_795_000_000))
     assert (mark.layer, mark.owner, mark.written_s) == ("ext4-mmp", "node-2", 1_795_000_000)
-    assert mark.says == "its MMP block: mounted on node-2 as sda1" and mark.remedy == "end its use on node-2"
+    assert mark.description == "its MMP block: mounted on node-2 as sda1" and mark.remedy == "end its use on node-2"
     assert ext4.reads == 2
 
 
 def test_e2fsck_is_a_use_like_a_mount(ext4: Ext4) -> None:
     mark = only(ext4.mounted("node-2", seq=mmp.FSCK))
-    assert mark.owner == "node-2" and "checked by fsck" in mark.says
+    assert mark.owner == "node-2" and "checked by fsck" in mark.description
 
 
 def test_each_write_of_the_block_is_a_pulse(ext4: Ext4) -> None:
@@ -116,7 +116,7 @@ def test_an_ocfs2_that_nobody_has_mounted_has_no_mark(ocfs2_path: Path) -> None:
 def test_a_slot_names_its_node_and_moves_with_its_heartbeat(ocfs2_path: Path, sector: int) -> None:
     mark = only(joined(ocfs2_path, 3, 2, sector=sector))
     assert (mark.layer, mark.owner, mark.written_s) == ("ocfs2-slot", "node-2", 1_795_000_000)
-    assert mark.says == "its slot map: mounted on node-2 in slot 3"
+    assert mark.description == "its slot map: mounted on node-2 in slot 3"
     later = only(joined(ocfs2_path, 3, 2, beat_s=1_795_000_002, sector=sector))
     assert later.key == mark.key and later.pulse != mark.pulse
 
@@ -156,7 +156,7 @@ def test_each_host_in_the_lock_space_is_a_mark(space: Image) -> None:
     host(space, 5, "gone", 0)  # it has left
     assert owners(space) == [("sanlock", "hostA"), ("sanlock", "node-2")]
     first = seen(space)[0]
-    assert first.says == "sanlock's lock space mg: joined by hostA (host id 3)"
+    assert first.description == "sanlock's lock space mg: joined by hostA (host id 3)"
     assert seen(host(space, 3, "hostA", 14563))[0].pulse != first.pulse
 
 
@@ -172,7 +172,9 @@ def test_a_lease_that_is_held_is_a_mark(tmp_path: Path) -> None:
     disk = Image.of(make(tmp_path / "lease", 2 * MIB, "sanlock", "direct", "init", "-r", "mg:lun7:{}:0"))
     assert seen(disk) == ()
     disk.poke(32, struct.pack("<QQQ48s48sQ", 3, 1, 9, b"mg", b"lun7", 55))
-    assert [(m.owner, m.says) for m in seen(disk)] == [("sanlock host 3", "sanlock's lease mg/lun7: held by host id 3")]
+    assert [(m.owner, m.description) for m in seen(disk)] == [
+        ("sanlock host 3", "sanlock's lease mg/lun7: held by host id 3")
+    ]
 
 
 spoils = st.lists(st.tuples(st.integers(0, 2047), st.binary(min_size=1, max_size=8)), max_size=6)
@@ -216,11 +218,11 @@ def test_a_spoilt_ocfs2(ocfs2_joined: tuple[Image, tuple[int, ...]], data: st.Da
 def test_names_of_this_node_are_not_looked_up_for_nothing(ext4: Ext4, ocfs2_path: Path) -> None:
     """Only the mark of a volume group always needs one: its remedy depends on this node's own system ID."""
 
-    def never() -> Local:
+    def never() -> LocalNames:
         raise AssertionError
 
     for disk in (ext4.mounted("node-2"), Image.of(ocfs2_path)):
-        look(disk, never)
+        read_all_marks(disk, never)
 
 
 def test_a_disk_that_cannot_be_read_is_not_a_disk_without_marks(ext4: Ext4) -> None:

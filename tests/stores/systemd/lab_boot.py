@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from enforcer.install import layout
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 
 PREPARE = "enforcer-prepare@srv-db.service"
 GENERATORS = "/usr/lib/systemd/system-generators"
@@ -27,7 +27,7 @@ class Node:
 
     def __init__(self, top: Path) -> None:
         self.top, self.said, self.plan = top, "", ""
-        Root(top).put(layout.shipped(Path("/opt/not-mounted")))
+        InstallRoot(top).put(layout.shipped(Path("/opt/not-mounted")))
         (top / layout.UNITS[1:] / "net.service").write_text(NETWORK)
         (top / layout.UNITS[1:] / "boot.target").write_text(BOOT)
 

@@ -30,7 +30,7 @@ tank/a /tank zfs x-systemd.requires=enforcer-zfs-import@tank.service"""
 def node():
     with installed() as made:
         made.put(SETTINGS, '[store]\nkind = "etcd"\n')
-        made.put(note.FILE, note.Note(DISKS).text())
+        made.put(note.FILE, note.BootNote(DISKS).text())
         made.put("proc/vmcore", "")
         yield made
 

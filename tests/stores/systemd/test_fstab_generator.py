@@ -87,7 +87,7 @@ def test_an_automount_below_ours_does_not_hold_up_the_local_filesystems(node: No
     assert "umount.target" in node.of("srv-db-old.automount", "Conflicts")
 
 
-def test_the_steps_of_a_line_begin_when_the_line_above_it_is_mounted(node: Node) -> None:
+def test_the_steps_of_a_line_start_when_the_line_above_it_is_mounted(node: Node) -> None:
     node.boot("/dev/sdx /srv/db ext4 x-enforcer 0 2\n/dev/sdy /srv/db/wal ext4 x-enforcer 0 2")
     assert "srv-db.mount" in node.of("enforcer-prepare@srv-db-wal.service", "After")
 

@@ -23,7 +23,7 @@ def node():
 
 
 def prepare(node, settings="", need=note.LEASED):
-    node.put(note.FILE, note.Note({"/dev/sdx": need}, users={"/srv/db": ["db.service", "../no.service"]}).text())
+    node.put(note.FILE, note.BootNote({"/dev/sdx": need}, users={"/srv/db": ["db.service", "../no.service"]}).text())
     node.put("etc/systemd/system/db.service", f"[Unit]\n{settings}\n[Service]\nExecStart=/bin/true\n")
     node.put("etc/systemd/system/boot.target.d/db.conf", "[Unit]\nWants=db.service\n")
 

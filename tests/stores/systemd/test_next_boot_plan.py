@@ -10,8 +10,8 @@ import pytest
 from lab_boot import PREPARE, installed
 
 from enforcer.boot.fstab import note, tables
-from enforcer.boot.fstab.check import Site, early_uses
-from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, Note
+from enforcer.boot.fstab.check import SiteSettings, early_uses
+from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, BootNote
 from enforcer.boot.generator import ungated
 from enforcer.daemon.boot_hold import services
 from enforcer.install import layout
@@ -26,7 +26,7 @@ SHARED = '[store]\nkind = "etcd"\n'
 
 def noting(node, disks, **more):
     node.put("etc/enforcer/enforcer.toml", SHARED)
-    node.put(note.FILE, Note({"/dev/sdy": LOCAL, **disks}, **more).text())
+    node.put(note.FILE, BootNote({"/dev/sdy": LOCAL, **disks}, **more).text())
     return node
 
 
@@ -58,14 +58,14 @@ def required_by(node, unit):
 def test_the_check_knows_what_systemd_starts_and_what_stops_its_boot(fstab):
     with installed() as node:
         node.boot(fstab)
-        uses = early_uses(node.top, Site(), [DISK], lambda *_: True)
+        uses = early_uses(node.top, SiteSettings(), [DISK], lambda *_: True)
         assert bool(uses) == (f"Action: {MOUNT} -> start" in node.plan)
         assert any(use.fails_with for use in uses) == (MOUNT in required_by(node, "local-fs.target"))
     if uses:
         with installed() as node:
             noting(node, {"/dev/sdx": LEASED}).boot(fstab)
             assert f"Action: {PREPARE} -> start" in node.plan and MOUNT not in required_by(node, "local-fs.target")
-            assert not early_uses(node.top, Site(), [DISK], lambda *_: True)
+            assert not early_uses(node.top, SiteSettings(), [DISK], lambda *_: True)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,9 @@ def test_a_line_stays_early_if_waiting_would_make_an_ordering_cycle(unit, text, 
         node.put("etc/systemd/system/boot.target.d/more.conf", f"[Unit]\nWants={unit}")
         node.boot("/dev/sdx /srv/db ext4 x-systemd.growfs,usrquota 0 2\n/srv/db/home /export none bind")
         manager = SimpleNamespace(get=lambda unit, key, *_: node.of(unit, key.replace("tPath", "t Path")))
-        needed = services.find(node.top, tables.read(node.top / "etc/fstab"), {}, manager, Note()).needed
+        needed = services.find_service_usage(
+            node.top, tables.read(node.top / "etc/fstab"), {}, manager, BootNote()
+        ).needed
         assert needed.get("/srv/db") == (unit if is_left else None)
     with installed() as node:
         node.put(f"etc/systemd/system/{unit}", text)
@@ -160,7 +162,9 @@ def test_a_line_stays_early_if_a_drop_in_puts_a_local_line_after_it():
             node.put("etc/systemd/system/local.mount.d/a.conf", "[Unit]\nRequiresMountsFor=/srv/db")
             (noting(node, {"/dev/sdx": LEASED, "/dev/sdy": LOCAL}, needed=needed) if needed else node).boot(fstab)
             manager = SimpleNamespace(get=lambda unit, key, *_, at=node: at.of(unit, key.replace("tPath", "t Path")))
-            needed = services.find(node.top, tables.read(node.top / "etc/fstab"), {}, manager, Note()).needed
+            needed = services.find_service_usage(
+                node.top, tables.read(node.top / "etc/fstab"), {}, manager, BootNote()
+            ).needed
             assert needed == {"/srv/db": "local.mount"}
 
 

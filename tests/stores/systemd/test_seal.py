@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.boot.fstab.tables import unit_name
-from enforcer.boot.seal import WAITING, MountPoints
+from enforcer.boot.seal import WAITING, MountPointGuard
 from enforcer.install import seal
 from tools.scaling.first_uses import Work, _calls_counted
 
@@ -24,9 +24,9 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         self.root, self.commands = root, []
-        self.points = MountPoints(root, lambda: self, lambda command: self.commands.append(" ".join(command)))
+        self.points = MountPointGuard(root, lambda: self, lambda command: self.commands.append(" ".join(command)))
 
-    def failed(self, masks):
+    def failed_units(self, masks):
         return ["db.service"]
 
     def get(self, unit, key):
@@ -42,14 +42,14 @@ class Machine:
 
     def boot(self, fstab: str, *waiting: str) -> list[str]:
         self.at("etc/fstab").write_bytes(os.fsencode(f"{fstab}\n"))
-        return [said for path in waiting for said in self.points.waits(unit_name(path))]
+        return [said for path in waiting for said in self.points.on_waiting(unit_name(path))]
 
     def mount(self, path: str, fstype: str = "tmpfs") -> None:
         self.at(path).mkdir(parents=True, exist_ok=True)
         self.tool("mount", "-t", fstype, "none", on=path)
 
     def mounted(self, path: str) -> list[str]:
-        return [*self.points.mounted(unit_name(path))]
+        return [*self.points.on_mounted(unit_name(path))]
 
     def crash(self) -> None:
         shutil.rmtree(self.at("run"))

@@ -104,7 +104,7 @@ def test_a_lone_node_mounts_as_without_us_and_a_missing_disk_is_no_emergency(nod
 
 
 @pytest.mark.parametrize("settings", ['[cluster]\nview = "pacemaker"', "[store", "store = 1"])
-def test_a_node_that_may_have_others_is_not_alone_and_removal_has_the_words_of_the_journal(node: Node, settings: str):
+def test_a_node_that_may_have_others_is_not_alone_and_removal_has_the_journal_message(node: Node, settings: str):
     node.put(SETTINGS, settings)
     node.boot(LINE, "enforcer=off")
     (warning,) = ungated.dangers(node.top / "etc")

@@ -15,9 +15,9 @@ import pytest
 
 from enforcer.install import layout
 from enforcer.install.layout import File
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.model.places import CONTROL_SOCKET
-from enforcer.settings import Paths
+from enforcer.settings import PathSettings
 from enforcer.stores.kubernetes import mark
 
 DAEMON = "enforcerd.service"
@@ -66,7 +66,7 @@ class Plan:
         wanted = (DAEMON, "enforcer-revoker.service", POOL, "remote-fs.target", *units)
         units["boot.target"] = f"[Unit]\nWants=basic.target {' '.join(wanted)}\n"
         others = {f"{layout.UNITS}/{name}": File(text) for name, text in units.items()}
-        Root(top).put({**layout.shipped(Path("/usr")), **drop_ins, **others})
+        InstallRoot(top).put({**layout.shipped(Path("/usr")), **drop_ins, **others})
         systemctl(top, "enable", DAEMON)
         test = ["/usr/lib/systemd/systemd", "--test", "--system", "--unit=boot.target", "--no-pager"]
         path = {"SYSTEMD_UNIT_PATH": f"{top}/etc/systemd/system:{top}{layout.UNITS}:{layout.UNITS}"}
@@ -151,7 +151,7 @@ def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_
     assert {DAEMON, "net.service"} <= plan.waits_for(unit)
     assert unit not in plan.waits_for("remote-fs.target")
     assert not plan.of(unit, "ConditionKernelCommandLine")
-    paths = Paths()
+    paths = PathSettings()
     assert {each.split()[0] for each in plan.of(unit, "ConditionPathExists")} == {
         f"{paths.state_dir}/{mark.FILE}",
         f"!{CONTROL_SOCKET}",
@@ -170,7 +170,7 @@ def test_the_one_enabled_unit_brings_the_drain_which_stops_first(top: Path) -> N
 
 
 def test_the_drain_can_be_disabled_by_its_name_and_the_one_unit_leaves_no_link(top: Path) -> None:
-    Root(top).put(layout.shipped(Path("/usr")))
+    InstallRoot(top).put(layout.shipped(Path("/usr")))
     systemctl(top, "enable", DAEMON)
     systemctl(top, "disable", "enforcer-drain")
     assert [each.name for each in (top / "etc/systemd").rglob("*enforcer*")] == [DAEMON]

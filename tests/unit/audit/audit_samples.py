@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from hypothesis import strategies as st
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import Origin, build
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
@@ -68,8 +68,8 @@ def record(verdict: Verdict, wanted: Intent | None = None) -> dict[str, object]:
     return build(ORIGIN, wanted or intent(), verdict, at=AT)
 
 
-def view(verdict: Verdict, wanted: Intent | None = None) -> Record:
-    return Record.of(record(verdict, wanted))
+def view(verdict: Verdict, wanted: Intent | None = None) -> AuditRecord:
+    return AuditRecord.from_json(record(verdict, wanted))
 
 
 _NASTY = (

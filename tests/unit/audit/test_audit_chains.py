@@ -8,13 +8,13 @@ import pytest
 from lab_day import ONE, TWO
 
 from enforcer.audit.chain import digest
-from enforcer.audit.read.verify import Chains
+from enforcer.audit.read.verify import ChainVerifier
 
 A, B = (log.read_bytes().splitlines(keepends=True)[:7] for log in (ONE, TWO))
 
 
 def holds(*files):
-    chains = Chains(several=True)
+    chains = ChainVerifier(several=True)
     return all(chains.verify(lines).ok for lines in files)
 
 
@@ -37,7 +37,7 @@ def test_any_line_but_the_last_is_found_whatever_else_was_changed(node):
                 assert not holds(*files), (more, at)
 
 
-def test_several_lines_are_found_even_if_they_are_chained_anew():
+def test_several_lines_are_found_even_if_they_are_rechained():
     for first, end in combinations(range(1, len(A)), 2):
         assert not holds(going_on(A[:first], A[first:end], node="x", boot_id="x") + A[end:])
         assert not holds([changed(x, node=f"x{at}") if first <= at < end else x for at, x in enumerate(A)])

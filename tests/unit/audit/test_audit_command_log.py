@@ -17,7 +17,7 @@ from enforcer.audit.writer import AuditLog
 from enforcer.daemon.base import lock
 from enforcer.daemon.control import server as control
 from enforcer.daemon.reporting.command_notes import CommandNotes
-from enforcer.daemon.reporting.earlier_runs import EventNumbers, last_record, used_numbers
+from enforcer.daemon.reporting.earlier_runs import EventNumbers, last_record_time, used_numbers
 from enforcer.frontend.command_log import record
 from enforcer.linux.processes import login
 from enforcer.settings import Settings
@@ -60,8 +60,8 @@ def test_no_command_writes_beside_a_daemon_that_does_not_listen_yet(settings, tm
 def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(settings, tmp_path, older, monkeypatch):
     async def daemon():
         log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
-        verbs = {} if older else {inbox.VERB: CommandNotes(tmp_path, log).take}
-        server = control.Control(
+        verbs = {} if older else {inbox.VERB: CommandNotes(tmp_path, log).import_notes}
+        server = control.ControlServer(
             tmp_path / "control.sock",
             reading={},
             acting=verbs,
@@ -101,7 +101,7 @@ def test_a_new_gate_goes_on_after_all_numbers_of_this_boot_even_those_of_an_olde
 def test_the_note_of_a_command_does_not_prove_that_a_daemon_ran(settings, tmp_path):
     (tmp_path / "audit.jsonl").write_text('{"time":"2025-07-01T10:00:00.000Z"}\n')
     record(settings, "off", "off")
-    assert last_record(tmp_path) == "2025-07-01T10:00:00.000Z"
+    assert last_record_time(tmp_path) == "2025-07-01T10:00:00.000Z"
 
 
 def test_a_log_that_cannot_be_written_gives_a_sentence(settings, tmp_path):
@@ -116,5 +116,5 @@ def test_the_login_user_is_found_through_sudo(tmp_path, loginuid, shell, found):
         (tmp_path / f"{pid}/status").write_text(f"PPid:\t{pid - 1}\nUid:\t{uid}\t0\t0\t0\n")
     if loginuid:
         (tmp_path / "3/loginuid").write_text(str(loginuid))
-    assert login.facts(3, tmp_path) == {"user": f"uid {found}" if found else "root", "login_uid": found}
-    assert login.facts(4, tmp_path) == {}
+    assert login.audit_fields(3, tmp_path) == {"user": f"uid {found}" if found else "root", "login_uid": found}
+    assert login.audit_fields(4, tmp_path) == {}

@@ -23,9 +23,9 @@ from enforcer.audit import writer
 from enforcer.audit.log_file import files, lines
 from enforcer.audit.read.following import follow
 from enforcer.audit.read.reader import ALL, last
-from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.reading import LogReader
 from enforcer.audit.read.verify import Verification, verify
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.writer import AuditLog
 from enforcer.util.escape import to_json
 
@@ -302,8 +302,8 @@ def test_followers_get_every_record_and_one_that_raises_is_dropped(path: Path) -
     assert log.counters()["followers_dropped"] == 1
 
 
-def test_who_waits_for_a_log_reads_it_from_its_first_record(path: Path) -> None:
-    found = follow(Reading(), path, ALL, 10)
+def test_a_reader_that_waits_for_a_log_reads_it_from_its_first_record(path: Path) -> None:
+    found = follow(LogReader(), path, ALL, 10)
     assert next(found) is None
     fill(path, 2)
     assert [seen.seq for _ in range(2) if (seen := next(found)) is not None] == [1, 2]
@@ -311,9 +311,9 @@ def test_who_waits_for_a_log_reads_it_from_its_first_record(path: Path) -> None:
 
 def test_following_the_file_survives_rotation(path: Path) -> None:
     fill(path, 2)
-    found = follow(Reading(), path, ALL, None)
+    found = follow(LogReader(), path, ALL, None)
 
-    def upcoming(source: Iterator[Record | None]) -> int:
+    def upcoming(source: Iterator[AuditRecord | None]) -> int:
         while (seen := next(source)) is None:
             pass
         return seen.seq
@@ -327,7 +327,7 @@ def test_following_the_file_survives_rotation(path: Path) -> None:
 
 def test_following_waits_until_the_directory_comes(tmp_path: Path) -> None:
     path = tmp_path / "later/audit.jsonl"
-    found = follow(Reading(), path, ALL, 10)
+    found = follow(LogReader(), path, ALL, 10)
     assert next(found) is None
     path.parent.mkdir()
     fill(path, 1)
@@ -336,7 +336,7 @@ def test_following_waits_until_the_directory_comes(tmp_path: Path) -> None:
 
 def test_nothing_that_was_written_just_before_a_rotation_is_missed(path: Path) -> None:
     fill(path, 2)
-    found = follow(Reading(), path, ALL, 1)
+    found = follow(LogReader(), path, ALL, 1)
     assert next(found) is not None and next(found) is None
     with path.open("ab") as late:
         path.rename(path.with_name("audit.jsonl.1"))
@@ -351,7 +351,7 @@ def test_a_record_that_is_being_written_is_shown_when_it_is_whole(path: Path) ->
     fill(path, 3)
     text = path.read_bytes()
     path.write_bytes(text[:-30])
-    followers = [follow(Reading(), path, ALL, 0), follow(Reading(), path, ALL, 1)]
+    followers = [follow(LogReader(), path, ALL, 0), follow(LogReader(), path, ALL, 1)]
     assert [next(found) is None for found in followers] == [True, False]
     assert next(followers[1]) is None
     path.write_bytes(text)

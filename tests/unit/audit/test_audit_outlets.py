@@ -36,29 +36,31 @@ from hypothesis import strategies as st
 from lab_waiting import HANG_S, LONG_S
 
 from enforcer.audit import buildid, tell
-from enforcer.audit.buildid import BuildIds
+from enforcer.audit.buildid import BuildIdReader
 from enforcer.audit.journal import REFUSED as REFUSED_ID
 from enforcer.audit.journal import Journal, encode, fields
-from enforcer.audit.read.view import Record
-from enforcer.audit.sentence import sentence
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.sentence import describe_record
 from enforcer.audit.writer import AuditLog
-from enforcer.daemon.reporting.recorder import MOST_TELLING, Recorder
+from enforcer.daemon.reporting.recorder import MAX_NOTIFICATIONS, AuditRecorder
 from enforcer.daemon.requests.stages import self_test
 from enforcer.model.disks.resource import UseKind
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:
-    assert tell.line(view(REFUSED), UTC) == (
+    assert tell.format_refusal(view(REFUSED), UTC) == (
         "enforcer: /dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY). "
         "Event E-1a2b3c-17: enforcer explain E-1a2b3c-17"
     )
-    assert "gone but may still write; not mounted (EBUSY)" in tell.line(view(STRANDED), UTC)
-    assert "/dev/sdb1: the kernel's table holds no live lease; not mounted (EPERM)" in tell.line(view(GUARD_ONLY))
+    assert "gone but may still write; not mounted (EBUSY)" in tell.format_refusal(view(STRANDED), UTC)
+    assert "/dev/sdb1: the kernel's table holds no live lease; not mounted (EPERM)" in tell.format_refusal(
+        view(GUARD_ONLY)
+    )
 
 
 @given(hostile)
 def test_a_hostile_name_never_reaches_the_callers_terminal_and_never_hides_the_event(name: str) -> None:
-    text = tell.line(Record.of({**hostile_record(name), "id": "E-1a2b3c-17"}))
+    text = tell.format_refusal(AuditRecord.from_json({**hostile_record(name), "id": "E-1a2b3c-17"}))
     assert text.isprintable() and len(text) <= 640
     assert text.endswith("enforcer explain E-1a2b3c-17")
 
@@ -73,16 +75,16 @@ def test_one_line_is_written_to_the_terminal_of_the_caller() -> None:
     child = _child(stderr=slave)
     try:
         began = tell.start_ticks(child.pid)
-        assert tell.tell(child.pid, began, "enforcer: no\x1b[2J")
+        assert tell.notify_caller(child.pid, began, "enforcer: no\x1b[2J")
         assert os.read(master, 4096) == b"enforcer: no\\x1b[2J\r\n"
-        assert not tell.tell(child.pid, began + 1, "another process has this pid now")
-        assert not tell.tell(child.pid, 0, "nobody knows when it began")
+        assert not tell.notify_caller(child.pid, began + 1, "another process has this pid now")
+        assert not tell.notify_caller(child.pid, 0, "nobody knows when it began")
     finally:
         child.kill()
         child.communicate()
         os.close(master)
         os.close(slave)
-    assert not tell.tell(child.pid, began, "it is gone")
+    assert not tell.notify_caller(child.pid, began, "it is gone")
 
 
 @pytest.mark.parametrize("flags", [os.O_PATH, os.O_RDONLY], ids=["path", "reading"])
@@ -92,7 +94,7 @@ def test_where_the_caller_cannot_write_nobody_writes_for_him(flags: int) -> None
     errors = os.open(os.ttyname(slave), flags | os.O_NOCTTY)
     child = _child(stderr=errors)
     try:
-        assert not tell.tell(child.pid, tell.start_ticks(child.pid), "no")
+        assert not tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
         os.set_blocking(master, False)
         with pytest.raises(BlockingIOError):
             os.read(master, 1)
@@ -115,7 +117,7 @@ def test_what_is_no_terminal_is_not_even_opened(tmp_path: Path, monkeypatch: pyt
     with file.open("wb") as errors:
         child = _child(stderr=errors.fileno())
         try:
-            assert not tell.tell(child.pid, tell.start_ticks(child.pid), "no")
+            assert not tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
         finally:
             child.kill()
             child.communicate()
@@ -133,7 +135,7 @@ def test_a_terminal_that_takes_no_more_output_holds_nobody_up() -> None:
     child = _child(stderr=slave)
     try:
         began = time.monotonic()
-        tell.tell(child.pid, tell.start_ticks(child.pid), "no")
+        tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
         assert time.monotonic() - began < LONG_S
     finally:
         child.kill()
@@ -146,17 +148,17 @@ def test_terminals_that_hang_keep_a_few_callers_and_then_nobody(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     over = threading.Event()
-    monkeypatch.setattr(tell, "tell", lambda *_: over.wait(HANG_S))
-    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
-    waited_for = [recorder.verdict(intent(number), REFUSED, 1) for number in range(1, 41)]
-    assert len([told for told in waited_for if told is not None]) == MOST_TELLING
+    monkeypatch.setattr(tell, "notify_caller", lambda *_: over.wait(HANG_S))
+    recorder = AuditRecorder(tmp_path / "log", ORIGIN, None, on_verdict=lambda *_: None)
+    waited_for = [recorder.record_verdict(intent(number), REFUSED, 1) for number in range(1, 41)]
+    assert len([told for told in waited_for if told is not None]) == MAX_NOTIFICATIONS
     over.set()
     recorder.close()
 
 
-def test_a_caller_that_has_been_told_is_not_told_again(tmp_path: Path) -> None:
-    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
-    assert recorder.verdict(intent(1), replace(REFUSED, told=True), 1) is None
+def test_a_caller_that_has_been_notified_is_not_notified_again(tmp_path: Path) -> None:
+    recorder = AuditRecorder(tmp_path / "log", ORIGIN, None, on_verdict=lambda *_: None)
+    assert recorder.record_verdict(intent(1), replace(REFUSED, shown_to_caller=True), 1) is None
     recorder.close()
     assert "refuse" in (tmp_path / "log").read_text()
 
@@ -214,8 +216,8 @@ def test_an_absent_or_deaf_journal_is_counted(tmp_path: Path, journald: socket.s
 
 @given(hostile)
 def test_no_name_can_add_a_field_to_the_journals_entry(name: str) -> None:
-    made = Record.of(hostile_record(name))
-    entry = fields(made, sentence(made))
+    made = AuditRecord.from_json(hostile_record(name))
+    entry = fields(made, describe_record(made))
     lines = encode(entry).decode().removesuffix("\n").split("\n")
     assert [line.partition("=")[0] for line in lines] == list(entry)
 
@@ -243,7 +245,7 @@ def test_the_build_id_is_found_without_the_section_table(wide: bool) -> None:
 
 
 def test_the_build_id_of_a_running_program_is_what_readelf_says() -> None:
-    ids = BuildIds(patience=LONG_S)
+    ids = BuildIdReader(timeout=LONG_S)
     child = _child()
     try:
         found = ids.request(child.pid).value()
@@ -279,7 +281,7 @@ def test_a_crafted_file_costs_no_time() -> None:
 def test_a_caller_that_is_gone_has_no_build_id_and_a_hung_disk_holds_nobody_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ids = BuildIds(patience=0.5, proc=tmp_path)
+    ids = BuildIdReader(timeout=0.5, proc=tmp_path)
     assert ids.request(1).value() == ""
     stuck = threading.Event()
     monkeypatch.setattr(ids, "_read", lambda pid: str(stuck.wait(HANG_S)))
@@ -291,21 +293,22 @@ def test_a_caller_that_is_gone_has_no_build_id_and_a_hung_disk_holds_nobody_up(
 
 
 def test_the_build_id_is_in_the_record_when_it_is_written(tmp_path: Path) -> None:
-    pending = buildid.Pending(LONG_S)
+    pending = buildid.PendingBuildId(LONG_S)
     log = AuditLog(tmp_path / "log", ORIGIN)
     log.submit(record(REFUSED), pending)
-    pending.settle("abcd")
+    pending.set_result("abcd")
     assert log.close(LONG_S)
-    written = Record.parse((tmp_path / "log").read_bytes())
+    written = AuditRecord.parse((tmp_path / "log").read_bytes())
     assert written is not None and written.caller.build_id == "abcd"
 
 
 def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
     """The kernel tells of each umount, too."""
-    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
-    recorder.verdict(intent(7, kind=UseKind.UMOUNT), PERMITTED, 5)
-    recorder.verdict(intent(8, kind=UseKind.UMOUNT), PERMITTED)
-    recorder.verdict(intent(9, kind=UseKind.UMOUNT), PERMITTED)  # the next one of the same thread, without a rule
+    recorder = AuditRecorder(tmp_path / "log", ORIGIN, None, on_verdict=lambda *_: None)
+    recorder.record_verdict(intent(7, kind=UseKind.UMOUNT), PERMITTED, 5)
+    recorder.record_verdict(intent(8, kind=UseKind.UMOUNT), PERMITTED)
+    # The next one of the same thread, without a rule.
+    recorder.record_verdict(intent(9, kind=UseKind.UMOUNT), PERMITTED)
     recorder.close()
     written = [json.loads(line)["id"] for line in (tmp_path / "log").read_text().splitlines()]
     assert [each.rpartition("-")[2] for each in written] == ["7", "9"]
@@ -313,7 +316,7 @@ def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("reason", "is_test"), [("", True), (self_test.REASON, False)])
 def test_only_a_verdict_of_the_self_test_becomes_a_note(tmp_path: Path, reason: str, is_test: bool) -> None:
-    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
-    recorder.verdict(intent(1), replace(REFUSED, reason=reason, self_test=is_test))
+    recorder = AuditRecorder(tmp_path / "log", ORIGIN, None, on_verdict=lambda *_: None)
+    recorder.record_verdict(intent(1), replace(REFUSED, reason=reason, self_test=is_test))
     recorder.close()
     assert ('"kind":"selftest"' in (tmp_path / "log").read_text()) is is_test

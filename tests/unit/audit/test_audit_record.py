@@ -10,9 +10,9 @@ from audit_samples import AT, ORIGIN, OTHER_BOOT, REFUSED, hostile, hostile_reco
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import build, event_id, notice
-from enforcer.audit.sentence import sentence
+from enforcer.audit.sentence import describe_record
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.util.escape import to_json
 
@@ -52,15 +52,15 @@ def test_the_total_latency_is_measured_from_the_ask_when_no_stage_gives_it() -> 
 
 def test_a_record_is_read_back_as_it_was_built() -> None:
     made = record(REFUSED)
-    seen = Record.parse(to_json(made))
-    assert seen is not None and seen == Record.of(made)
+    seen = AuditRecord.parse(to_json(made))
+    assert seen is not None and seen == AuditRecord.from_json(made)
     assert seen.holder and seen.holder.node == "node-1"
     assert seen.device and seen.device.resources == ("wwn-0x5000c500aa/p1",)
     assert seen.caller.unit == "ssh.service" and seen.when == AT
 
 
 def test_unknown_keys_are_kept_and_missing_ones_are_empty() -> None:
-    seen = Record.parse(b'{"schema": 9, "colour": "blue", "holder": 5, "errno": "EBUSY", "token": "x"}')
+    seen = AuditRecord.parse(b'{"schema": 9, "colour": "blue", "holder": 5, "errno": "EBUSY", "token": "x"}')
     assert seen is not None
     assert seen.raw["colour"] == "blue"
     assert (seen.schema, seen.holder, seen.errno_number, seen.token, seen.reason) == (9, None, 0, 0, "")
@@ -68,8 +68,8 @@ def test_unknown_keys_are_kept_and_missing_ones_are_empty() -> None:
 
 @given(st.binary(max_size=200))
 def test_a_damaged_line_is_no_record_and_no_error(line: bytes) -> None:
-    Record.parse(line)
-    Record.parse(to_json(record(REFUSED)).encode()[: len(line) * 4])
+    AuditRecord.parse(line)
+    AuditRecord.parse(to_json(record(REFUSED)).encode()[: len(line) * 4])
 
 
 _json = st.recursive(
@@ -80,9 +80,9 @@ _json = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(KEYS), _json))
-def test_any_json_object_can_be_viewed_and_told(raw: dict[str, object]) -> None:
-    seen = Record.of(raw)
-    assert sentence(seen).isprintable()
+def test_any_json_object_can_be_viewed_and_described(raw: dict[str, object]) -> None:
+    seen = AuditRecord.from_json(raw)
+    assert describe_record(seen).isprintable()
     assert isinstance(seen.device_name, str)
 
 
@@ -103,7 +103,7 @@ def test_a_hostile_name_is_escaped_in_every_string_of_the_record(name: str) -> N
 
 
 def test_a_notice_is_a_record_too() -> None:
-    seen = Record.of(notice(ORIGIN, "reload", "generation 8 is in force", {"digest": "a\nb"}))
+    seen = AuditRecord.from_json(notice(ORIGIN, "reload", "generation 8 is in force", {"digest": "a\nb"}))
     assert (seen.kind, seen.reason, seen.effect, seen.raw["digest"]) == (
         "reload", "generation 8 is in force", "", "a\\x0ab",
     )  # grouped by meaning  # fmt: skip
@@ -112,13 +112,15 @@ def test_a_notice_is_a_record_too() -> None:
 def test_the_sentence_names_the_pool_of_a_refused_member() -> None:
     (held,) = REFUSED.blocking
     member = replace(held, lease=replace(held.lease, facts={"name:pool:zfs-7": "tank"}))
-    assert "/dev/sdb1 (ZFS pool tank) is in use on node-1" in sentence(view(replace(REFUSED, blocking=(member,))))
+    assert "/dev/sdb1 (ZFS pool tank) is in use on node-1" in describe_record(
+        view(replace(REFUSED, blocking=(member,)))
+    )
 
 
 def test_the_sentence_names_the_holder_and_the_time() -> None:
     from datetime import UTC
 
-    assert sentence(view(REFUSED), UTC) == "/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)"
+    assert describe_record(view(REFUSED), UTC) == "/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)"
     worded = Verdict(
         Effect.REFUSE,
         16,
@@ -126,4 +128,4 @@ def test_the_sentence_names_the_holder_and_the_time() -> None:
         "/dev/sdb1 belongs to the backup on node-1",
         blocking=REFUSED.blocking,
     )
-    assert sentence(view(worded)) == "/dev/sdb1 belongs to the backup on node-1; not mounted (EBUSY)"
+    assert describe_record(view(worded)) == "/dev/sdb1 belongs to the backup on node-1; not mounted (EBUSY)"

@@ -47,7 +47,7 @@ class Node:
             raise answer
         return answer
 
-    def daemon_comes(self) -> bool:
+    def is_daemon_expected(self) -> bool:
         return self.comes
 
     def is_booting(self) -> bool:
@@ -79,8 +79,8 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node(tmp_path)
 
 
-def test_the_import_waits_for_daemon_and_store_and_the_boot_is_let_go_once(node: Node, monkeypatch, capsys) -> None:
-    monkeypatch.setattr(waiting, "BOOT_WAITS_S", 0)
+def test_the_import_waits_for_daemon_and_store_and_the_boot_is_released_once(node: Node, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(waiting, "BOOT_TIMEOUT_S", 0)
     node.outlooks = [DOWN, AWAY, AWAY]
     assert node.run("import") == 0
     assert node.calls() == [IMPORT] and not node.outlooks and node.boot_went_on == 1
@@ -134,7 +134,7 @@ def test_a_busy_pool_is_exported_when_its_users_have_gone_and_only_once(node: No
 
 
 def test_a_pool_that_stays_busy_is_named(node: Node, monkeypatch) -> None:
-    monkeypatch.setattr(pools, "_BUSY_S", 0)
+    monkeypatch.setattr(pools, "_BUSY_TIMEOUT_S", 0)
     node.imported.touch()
     node.fail("pool is busy")
     with pytest.raises(EnforcerError, match="pool tank is not exported: pool is busy"):

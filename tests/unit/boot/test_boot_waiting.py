@@ -35,7 +35,7 @@ class Node:
             raise answer
         return answer
 
-    def daemon_comes(self) -> bool:
+    def is_daemon_expected(self) -> bool:
         return self.comes
 
     def is_booting(self) -> bool:
@@ -55,7 +55,7 @@ class Node:
     def noting(self, root: Path, **fields: object) -> Node:
         self.root = root
         (root / note.FILE).parent.mkdir(parents=True, exist_ok=True)
-        (root / note.FILE).write_text(note.Note(**fields).text())
+        (root / note.FILE).write_text(note.BootNote(**fields).text())
         return self
 
     def check(self, device: Path, **more: str) -> int:
@@ -69,7 +69,7 @@ def no_sleep(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(check, "KEEP_S", 0.01)
 
 
-def test_the_steps_begin_when_the_store_answers_and_the_wait_is_explained_once(capsys) -> None:
+def test_the_steps_start_when_the_store_answers_and_the_wait_is_explained_once(capsys) -> None:
     node = Node(AWAY, AWAY, AWAY)
     assert node.run("prepare", "/srv/db") == 0
     assert node.done == ["prepare-stop", "prepare"] and not node.outlooks
@@ -113,14 +113,14 @@ def test_at_boot_a_step_that_fails_is_tried_again_and_the_boot_does_not_wait_for
 
 
 def test_at_boot_the_tries_of_a_step_come_to_an_end(monkeypatch) -> None:
-    monkeypatch.setattr(waiting, "RETRIES_END_S", 0)
+    monkeypatch.setattr(waiting, "RETRY_TIMEOUT_S", 0)
     with pytest.raises(EnforcerError, match="no portal answers"):
         LateSan(3).run("prepare", "/srv/db")
 
 
 @pytest.mark.parametrize(("options", "holds"), [("x-enforcer", True), ("nofail,x-enforcer", False)])
-def test_the_boot_is_let_go_once_and_the_mount_waits_on(monkeypatch, options: str, holds: bool) -> None:
-    monkeypatch.setattr(waiting, "BOOT_WAITS_S", 0)
+def test_the_boot_is_released_once_and_the_mount_waits_on(monkeypatch, options: str, holds: bool) -> None:
+    monkeypatch.setattr(waiting, "BOOT_TIMEOUT_S", 0)
     node = Node(AWAY, AWAY, AWAY)
     assert node.run("prepare", "/srv/db", line=f"/dev/x /srv/db ext4 {options}") == 0
     assert node.done[1:] == [f"boot goes on: {holds}", "prepare"]
@@ -177,7 +177,7 @@ def test_a_line_of_crypttab_waits_for_the_store_and_runs_no_steps(tmp_path: Path
     assert not node.outlooks and "prepare" not in node.done
 
 
-def test_a_line_with_an_id_tells_the_daemon_its_disk_so_that_it_waits_for_the_store() -> None:
+def test_a_line_with_an_id_sends_its_disk_to_the_daemon_so_that_it_waits_for_the_store() -> None:
     node, asked = Node(), []
     node.ask = lambda _, fields: asked.append(fields.get("device")) or {"state": "ready"}
     assert node.run("prepare", "/srv/db", line="ID=wwn-0x5a /srv/db ext4 x-enforcer") == 0
@@ -214,7 +214,7 @@ def test_a_disk_of_pacemaker_is_not_started_by_the_boot_but_by_pacemaker(tmp_pat
 
 @pytest.mark.parametrize(("job", "asks_last"), [("inactive", False), ("", True)])
 def test_a_line_gives_up_the_wait_for_pacemaker_only_if_its_start_is_held_up_too(tmp_path, monkeypatch, job, asks_last):
-    monkeypatch.setattr(waiting, "BOOT_WAITS_S", 0)
+    monkeypatch.setattr(waiting, "BOOT_TIMEOUT_S", 0)
     node, asked = Node({"waits_for": "the cluster manager"}).noting(tmp_path, pacemaker=True), []
     node.booting, node.state_in_job, ask = True, lambda _: job, node.ask
     node.ask = lambda verb, fields: asked.append(fields.get("manager")) or ask(verb, fields)

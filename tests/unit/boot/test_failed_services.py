@@ -15,7 +15,7 @@ CIB = """<cib><configuration><resources><group>{}</group></resources></configura
 
 
 class Units(dict):
-    def failed(self, masks):
+    def failed_units(self, masks):
         return [name for name, unit in self.items() if unit["ActiveState"] == "failed"]
 
     def get(self, unit, key):

@@ -18,12 +18,12 @@ from lab_machine import three_luns
 
 from enforcer import settings
 from enforcer.chart import event, installer, places, pod, system_files, values
-from enforcer.chart.pod import Next
+from enforcer.chart.pod import NextStep
 from enforcer.chart.trees import Trees
-from enforcer.chart.visit import Visit
+from enforcer.chart.visit import HostVisit
 from enforcer.install import layout
 from enforcer.install.kubernetes.files import ORDER, first_rule
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.policy import parse
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.packaging import deb, tree
@@ -48,7 +48,7 @@ class Node:
     def __init__(self, place: Path) -> None:
         self.images = place / "images"
         self.machine = three_luns(Machine(place / "host"))
-        self.root = Root(place / "host")
+        self.root = InstallRoot(place / "host")
         self.trees = Trees(self.root)
         self.commands: list[str] = []
         self.findings: list[dict[str, object]] = []
@@ -58,12 +58,12 @@ class Node:
         self.obstacle = self.verifier = ""
         self.apart: dict[str, set[bytes]] = {}
 
-    def visit(self, name: str = "1", **given: object) -> tuple[Next, str, str]:
+    def visit(self, name: str = "1", **given: object) -> tuple[NextStep, str, str]:
         (self.images / name / "bin").mkdir(parents=True, exist_ok=True)
         (self.images / name / places.INTERPRETER).write_text(name)
         self.commands.clear()
         text = json.dumps(DEFAULTS | given)
-        visit = Visit(
+        visit = HostVisit(
             self.root, "n1", self.images / name, text, self._run, lambda: self.obstacle, lambda: self.verifier
         )
         step, told = visit.run()
@@ -98,13 +98,13 @@ class Node:
         def mounted(path: str) -> set[bytes]:
             return self.apart.get(path, set())
 
-        host = installer.Host(self.root, self._run, mounted, lambda _: self.newer_tables, restart, end_enforcement)
+        host = installer.ChartHost(self.root, self._run, mounted, lambda _: self.newer_tables, restart, end_enforcement)
         host = replace(host, joins_trial=lambda _: self.others_record)
         wanted = values.parse(self.text(installer.VALUES), "n1")
         try:
             installer.remove(host) if wanted.remove else installer.install(host, name, wanted)
         except EnforcerError as error:
-            return 1, installer.explained(error)
+            return 1, installer.describe_error(error)
         return 0, ""
 
     def put(self, path: str, text: str) -> None:
@@ -135,14 +135,14 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 def test_a_version_before_0_6_stays_while_its_gate_is_loaded(node: Node, old, has_gate, replaced) -> None:
     node.visit(old)
     if has_gate:
-        node.root.at(settings.Paths().bpffs).mkdir(parents=True)
+        node.root.at(settings.PathSettings().bpffs).mkdir(parents=True)
     message = node.visit("0.7.0-cd")[2]
     assert node.trees.current() == ("0.7.0-cd" if replaced else old)
     assert ("upgrade all nodes to 0.6.0 first" in message) != replaced
 
 
 def test_a_new_node_enforces_and_needs_nothing_of_ours_below_usr(node: Node) -> None:
-    assert node.visit()[:2] == (Next.REST, "Installed")
+    assert node.visit()[:2] == (NextStep.REST, "Installed")
     assert node.commands[-2] == "enforcer setup --kubernetes"
     assert node.files("usr") == {}
     units = node.files("etc/systemd/system")
@@ -197,7 +197,7 @@ def test_a_new_policy_is_reloaded_and_default_values_keep_it(node: Node) -> None
 def test_default_values_do_not_weaken_a_policy_in_another_file(node: Node, own: str) -> None:
     node.put(f"{layout.POLICY}/80-site.toml", own)
     for _ in range(2):
-        assert node.visit()[:2] == (Next.REST, "InstalledWithoutRule")
+        assert node.visit()[:2] == (NextStep.REST, "InstalledWithoutRule")
     assert parse.load([node.root.at(layout.POLICY)]).digest == parse.parse(own).digest
     assert node.visit(policy=SAN.replace('"san"', '"pods"'))[1] == "Installed"
 
@@ -207,7 +207,7 @@ def test_default_values_do_not_weaken_a_policy_in_another_file(node: Node, own: 
     [SAN.replace('"enforce"', '"audit"'), '[defaults]\nunknown = "permit"\n'],
     ids=["rule", "lenient"],
 )
-def test_a_node_whose_own_policy_asks_for_no_refusal_begins_in_mode_audit(node: Node, own: str) -> None:
+def test_a_node_whose_own_policy_asks_for_no_refusal_starts_in_mode_audit(node: Node, own: str) -> None:
     node.put(f"{layout.POLICY}/80-site.toml", own)
     node.put(f"{layout.POLICY}/90-default.toml", layout.KUBERNETES_POLICY.with_name("90-default.toml").read_text())
     assert node.visit()[1] == "Installed"
@@ -231,11 +231,11 @@ def test_a_node_with_only_an_exemption_or_a_deadline_enforces(node: Node, own: s
         ({"unheard": 1}, "same version"),
     ],
 )
-def test_a_mistake_fails_the_upgrade_and_changes_nothing(node: Node, given: dict, said: str) -> None:
+def test_an_error_fails_the_upgrade_and_changes_nothing(node: Node, given: dict, said: str) -> None:
     node.visit(policy=ENFORCING)
     before = node.files("etc")
     step, reason, message = node.visit("2", **given)
-    assert (step, reason) == (Next.RETRY, "InstallationFailed") and said in message
+    assert (step, reason) == (NextStep.RETRY, "InstallationFailed") and said in message
     assert (node.files("etc"), node.trees.current()) == (before, "1")
     assert "restart" not in node.commands
 
@@ -243,7 +243,7 @@ def test_a_mistake_fails_the_upgrade_and_changes_nothing(node: Node, given: dict
 @pytest.mark.parametrize("policy", [ENFORCING, SAN, '[defaults]\nimplicit = "refuse"\n'], ids=["ours", "san", "all"])
 def test_a_policy_that_would_refuse_a_disk_of_the_node_itself_at_boot_is_not_taken(node: Node, policy: str) -> None:
     node.machine.mountinfo(ETCD)
-    assert node.visit(policy=AUDITING)[0] is Next.REST
+    assert node.visit(policy=AUDITING)[0] is NextStep.REST
     assert "sdc1 holds /var/lib/etcd" in node.visit(policy=policy)[2]
     assert node.text(RULE) == AUDITING
 
@@ -281,7 +281,7 @@ def test_a_new_installation_checks_the_policy_that_a_removal_has_left(node: Node
 def test_a_reader_postpones_the_first_installation_and_stalls_no_rollout(node: Node) -> None:
     before = node.files("etc")
     node.machine.mountinfo(READER)
-    assert node.visit()[:2] == (Next.WAIT, "InstallationPostponed")
+    assert node.visit()[:2] == (NextStep.WAIT, "InstallationPostponed")
     assert (node.files("etc"), node.trees.current()) == (before, "")
     node.machine.mountinfo("")
     assert node.visit()[1] == "Installed"
@@ -293,7 +293,7 @@ def test_a_reader_keeps_only_a_new_node_from_a_policy(node: Node) -> None:
     node.machine.mountinfo("")
     node.visit(policy=AUDITING)
     node.machine.mountinfo(READER)
-    assert node.visit(policy=ENFORCING)[0] is Next.REST
+    assert node.visit(policy=ENFORCING)[0] is NextStep.REST
 
 
 def test_new_settings_restart_the_daemons_once_and_other_keys_stay(node: Node) -> None:
@@ -338,31 +338,31 @@ def test_a_version_that_cannot_take_the_gate_over_is_not_switched_to(node: Node)
     node.visit("2")
     node.newer_tables = True
     step, _, message = node.visit("1")
-    assert (step, node.trees.current()) == (Next.RETRY, "2") and message.endswith("enforcerd --detach")
+    assert (step, node.trees.current()) == (NextStep.RETRY, "2") and message.endswith("enforcerd --detach")
 
 
 def test_programs_that_the_kernel_refuses_fail_only_an_upgrade(node: Node) -> None:
     node.verifier = "the verifier refuses"
-    assert node.visit()[:2] == (Next.REMIND, "CannotEnforce")
+    assert node.visit()[:2] == (NextStep.REMIND, "CannotEnforce")
     node.verifier = ""
     node.visit()
     node.verifier = "the verifier refuses"
-    assert (node.visit("2")[0], node.trees.current()) == (Next.RETRY, "1")
+    assert (node.visit("2")[0], node.trees.current()) == (NextStep.RETRY, "1")
 
 
 def test_an_obstacle_fails_a_change_only_while_the_old_daemon_runs(node: Node) -> None:
     node.visit()
     node.obstacle = "/etc is read-only"
-    assert node.visit(policy=ENFORCING)[:2] == (Next.RETRY, "InstallationFailed")
+    assert node.visit(policy=ENFORCING)[:2] == (NextStep.RETRY, "InstallationFailed")
     node.obstacle = "it has booted with enforcer=off"
     node.failing = "systemctl -q is-active enforcerd"
-    assert node.visit(policy=ENFORCING)[:2] == (Next.REMIND, "CannotEnforce")
+    assert node.visit(policy=ENFORCING)[:2] == (NextStep.REMIND, "CannotEnforce")
 
 
 def test_a_node_that_cannot_enforce_gets_no_file(node: Node) -> None:
     before = node.files()
     node.obstacle = "it is too old"
-    assert node.visit() == (Next.REMIND, "CannotEnforce", "this node cannot enforce: it is too old")
+    assert node.visit() == (NextStep.REMIND, "CannotEnforce", "this node cannot enforce: it is too old")
     assert (node.files(), node.commands) == (before, [])
 
 
@@ -370,7 +370,7 @@ def test_a_node_that_cannot_enforce_gets_no_file(node: Node) -> None:
 def test_a_node_with_the_package_is_left_alone(node: Node, remove: bool) -> None:
     node.put(f"{layout.UNITS}/enforcerd.service", "")
     before = node.files()
-    assert node.visit(policy=ENFORCING, remove=remove)[:2] == (Next.REST, "LeftAlone")
+    assert node.visit(policy=ENFORCING, remove=remove)[:2] == (NextStep.REST, "LeftAlone")
     assert (node.files(), node.commands) == (before, [])
 
 
@@ -419,14 +419,14 @@ def test_removal_waits_for_the_last_lease_and_leaves_settings_and_policy(node: N
     installed = node.files()
     node.leases = True
     step, reason, message = node.visit(remove=True)
-    assert (step, reason, node.files()) == (Next.WAIT, "RemovalRefused", installed)
+    assert (step, reason, node.files()) == (NextStep.WAIT, "RemovalRefused", installed)
     assert message.endswith("kubectl drain --ignore-daemonsets n1")
     node.leases = False
     assert node.visit(removeFrom=["n2"])[1] == "Installed"
     node.kill_at = "systemctl daemon-reload"
     with pytest.raises(Killed):
         node.visit(removeFrom=["n1"])
-    assert node.visit(removeFrom=["n1"])[:2] == (Next.REMIND, "Removed")
+    assert node.visit(removeFrom=["n1"])[:2] == (NextStep.REMIND, "Removed")
     assert node.files().keys() - before.keys() == {layout.SETTINGS, RULE}
     assert not [*node.root.at(system_files.UNITS).iterdir(), *node.root.at("/opt").iterdir()]
 
@@ -438,7 +438,7 @@ def test_a_removal_that_fails_after_the_gate_is_gone_asks_for_no_drain(node: Nod
     node.leases = False
     node.failing = "systemctl daemon-reload"
     step, reason, message = node.visit(remove=True)
-    assert (step, reason) == (Next.WAIT, "RemovalFailed") and "drain" not in message
+    assert (step, reason) == (NextStep.WAIT, "RemovalFailed") and "drain" not in message
 
 
 def test_a_home_that_is_a_link_is_emptied(node: Node) -> None:
@@ -458,11 +458,13 @@ def test_the_installer_opens_the_file_for_its_complaints_itself(tmp_path: Path) 
     assert "missing.json" in (tmp_path / "said").read_text()
 
 
-@pytest.mark.parametrize(("step", "ready"), [(Next.RETRY, False), (-9, False), (Next.WAIT, True), (Next.REMIND, True)])
+@pytest.mark.parametrize(
+    ("step", "ready"), [(NextStep.RETRY, False), (-9, False), (NextStep.WAIT, True), (NextStep.REMIND, True)]
+)
 def test_only_a_failure_leaves_the_pod_unready_and_it_tries_again(tmp_path: Path, step: int, ready: bool) -> None:
     file = tmp_path / "ready"
     file.touch()  # of the container before
-    steps = iter((step, Next.REST))
+    steps = iter((step, NextStep.REST))
     seen = []
     pod.serve(lambda: next(steps), file, lambda _: seen.append(file.exists()))
     assert (seen, file.exists()) == ([ready], True)
@@ -470,18 +472,18 @@ def test_only_a_failure_leaves_the_pod_unready_and_it_tries_again(tmp_path: Path
 
 def test_an_event_is_written_again_while_the_api_server_does_not_answer() -> None:
     write = Mock(side_effect=[StoreUnavailable("no answer"), StoreUnavailable("no answer"), None])
-    event.insist(write, lambda _: None)
+    event.write_with_retries(write, lambda _: None)
     assert write.call_count == 3
 
 
 def test_an_api_server_that_stays_silent_holds_the_pod_up_for_a_minute() -> None:
     pauses: list[float] = []
     with pytest.raises(StoreUnavailable):
-        event.insist(Mock(side_effect=StoreUnavailable("no answer")), pauses.append)
+        event.write_with_retries(Mock(side_effect=StoreUnavailable("no answer")), pauses.append)
     assert 30 < sum(pauses) < 90
 
 
-def test_the_event_quotes_a_mistake_in_the_values_although_a_unit_prints_it(node: Node, monkeypatch) -> None:
+def test_the_event_quotes_an_error_in_the_values_although_a_unit_prints_it(node: Node, monkeypatch) -> None:
     monkeypatch.setenv("JOURNAL_STREAM", "8:1")
     assert '"enforse"' in node.visit(policy=ENFORCING.replace('"enforce"', '"enforse"'))[2]
     assert "progres_timeout" in node.visit(settings={"keeper": {"progres_timeout": "30s"}})[2]

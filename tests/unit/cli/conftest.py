@@ -59,10 +59,10 @@ def wide(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def bare(monkeypatch: pytest.MonkeyPatch) -> None:
     """The disks of whoever runs the tests, and a daemon there, are no matter of theirs."""
-    monkeypatch.setattr(this_node, "look", lambda _socket: this_node.ThisNode((), None))
+    monkeypatch.setattr(this_node, "scan", lambda _socket: this_node.NodeSnapshot((), None))
 
 
 @pytest.fixture
 def any_owner(monkeypatch: pytest.MonkeyPatch) -> None:
     """A policy gets no warning for its owner or mode, which depend on who runs the test."""
-    monkeypatch.setattr(lint, "_trust", lambda _: [])
+    monkeypatch.setattr(lint, "_check_permissions", lambda _: [])

@@ -44,7 +44,7 @@ def test_no_start_is_advised_that_systemd_would_skip(tmp_path, files, advice):
 
 
 @pytest.mark.parametrize(("state", "advice"), [("is_off", "enforcer on"), ("booted_off", "reboot without")])
-def test_while_off_commands_say_how_to_switch_on_and_no_set_up_begins(tmp_path, monkeypatch, state, advice):
+def test_while_off_commands_say_how_to_switch_on_and_no_set_up_starts(tmp_path, monkeypatch, state, advice):
     monkeypatch.setattr(switch, state, lambda *_: True)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     for words in (["drain"], ["setup", "--pair", tmp_path / "disk", "--host-id", "1", "--reserve", "wwn-0x5a"]):

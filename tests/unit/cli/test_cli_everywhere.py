@@ -24,7 +24,7 @@ def test_global_options_stand_anywhere(line):
             assert parser().parse_args([*words[:at], *own, *words[at:]]) == wanted
 
 
-def test_the_command_of_lease_run_keeps_its_words():
+def test_the_command_of_lease_run_keeps_its_arguments():
     found = parser().parse_args(["lease", "run", "job", "--socket", "/a", "--", "tool", "--debug", "--socket", "/b"])
     assert (found.command, str(found.socket)) == (["tool", "--debug", "--socket", "/b"], "/a") and "debug" not in found
 

@@ -14,7 +14,7 @@ from cli_samples import ROOT, printed
 from lab_waiting import LONG_S
 
 from enforcer import __version__
-from enforcer.audit.sentence import in_zone
+from enforcer.audit.sentence import localize_times
 from enforcer.cli.main import main
 from enforcer.util.errors import Exit
 
@@ -27,7 +27,7 @@ def test_a_test_without_a_case_is_no_success(tmp_path: Path, capsys: pytest.Capt
 
 
 @pytest.mark.parametrize("seconds", ["-3", "0", "nan", "inf"])
-def test_a_watch_of_no_time_is_a_mistake(seconds: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_watch_of_no_time_is_an_error(seconds: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["witness", f"--seconds={seconds}"]) == Exit.USAGE
     assert "--seconds takes more than 0 seconds" in capsys.readouterr().err
 
@@ -50,20 +50,20 @@ def test_the_witness_says_what_to_type(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("more", ["", " --json"])
-def test_a_log_that_is_only_begun_to_be_read(log: Path, more: str) -> None:
+def test_a_log_that_is_only_partly_read(log: Path, more: str) -> None:
     log.write_bytes(b"".join(log.read_bytes().replace(b"node-2", b"n%d" % at) for at in range(600)))
     command = f"{sys.executable} -m enforcer.cli.main audit{more} --file {log} | head -n1; exit ${{PIPESTATUS[0]}}"
     child = subprocess.run(["bash", "-c", command], cwd=ROOT, capture_output=True, timeout=LONG_S)
     assert (child.stderr, child.returncode) == (b"", 141) and child.stdout.count(b"\n") == 1
 
 
-def test_the_version_is_told_as_everywhere(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_version_is_printed_as_everywhere(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main(["--version"])
     assert (end.value.code, capsys.readouterr().out) == (0, f"enforcer {__version__}\n")
 
 
-def test_rules_are_shown_in_the_words_of_their_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_rules_are_shown_in_the_syntax_of_their_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "10-site.toml").write_text(
         '[[rule]]\nid = "san"\non = ["mount"]\nmatch = { device = ["wwn-*"], '
         'subject = { unit = "!backup.service", uid = 1000 } }\n'
@@ -86,9 +86,11 @@ def test_rules_are_shown_in_the_words_of_their_files(tmp_path: Path, capsys: pyt
 
 def test_one_text_has_one_time_zone() -> None:
     zone = timezone(timedelta(hours=9), "JST")
-    assert in_zone("sda1 is in use on node-1 since 2026-11-22T14:53:13Z", zone).endswith("since 2026-11-22 23:53:13")
-    assert in_zone("x 2026-11-22T14:53:13.250Z y", zone) == "x 2026-11-22 23:53:13 y"
-    assert in_zone("2026-99-22T14:53:13Z and E-6151a2-2", zone) == "2026-99-22T14:53:13Z and E-6151a2-2"
+    assert localize_times("sda1 is in use on node-1 since 2026-11-22T14:53:13Z", zone).endswith(
+        "since 2026-11-22 23:53:13"
+    )
+    assert localize_times("x 2026-11-22T14:53:13.250Z y", zone) == "x 2026-11-22 23:53:13 y"
+    assert localize_times("2026-99-22T14:53:13Z and E-6151a2-2", zone) == "2026-99-22T14:53:13Z and E-6151a2-2"
 
 
 def test_explain_converts_what_a_rule_wrote(

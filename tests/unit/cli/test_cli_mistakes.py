@@ -63,7 +63,7 @@ def test_a_command(typed, code, told):
         ("policy", '[[rule]]\nid = "a"\non = "mount"\nerrno = "erofs"', '"EROFS"'),
     ],
 )
-def test_one_mistake_in_a_file_is_told_once(tmp_path, verb, text, told):
+def test_one_error_in_a_file_is_reported_once(tmp_path, verb, text, told):
     (tmp_path / "file").write_text(text)
     said = enforcer(verb, "check", tmp_path / "file")
     (line,) = [line for line in (said.out + said.err).splitlines() if "file:" in line]
@@ -80,7 +80,7 @@ def test_a_page_is_not_written_over_a_log(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["log", "no-directory-yet/log"])
-def test_who_follows_a_log_that_is_not_there_is_told_so_and_gets_it_when_it_comes(tmp_path, name):
+def test_following_a_log_that_is_not_there_reports_that_and_gets_it_when_it_comes(tmp_path, name):
     log = tmp_path / name
     words = [sys.executable, "-m", "enforcer.cli.main", "audit", "-f", "--file", log]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:

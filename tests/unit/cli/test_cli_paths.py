@@ -48,7 +48,7 @@ def test_the_resource_agent_asks_there_too(daemon, monkeypatch):
     daemon.replies["lease-list"] = {"held": ["backup"]}
     monkeypatch.setattr(sys, "argv", ["lease", "monitor"])
     monkeypatch.setenv(ocf_lease.NAME, "backup")
-    assert ocf_lease.main() == ocf_lease.Status.SUCCESS
+    assert ocf_lease.main() == ocf_lease.OcfStatus.SUCCESS
 
 
 def test_settings_that_cannot_be_read_leave_the_usual_log_and_a_warning(file, capsys):

@@ -23,14 +23,14 @@ def test_it_may_be_copied_into_a_program(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-I", "-S", str(copy)], check=True, cwd=tmp_path)
 
 
-def test_it_tells_daemons_that_know_leases_from_older_ones(daemon: Daemon) -> None:
+def test_it_distinguishes_daemons_that_know_leases_from_older_ones(daemon: Daemon) -> None:
     daemon.replies = {"hello": {"protocol": 1, "version": "1", "verbs": []}}
     assert Client(str(daemon.path)).protocol() == 1
     daemon.replies = {"hello": {"ok": False, "error": "unknown verb 'hello'", "hint": "?", "exit": 2}}
     assert Client(str(daemon.path)).protocol() == 0
 
 
-def test_a_lease_is_given_back_under_its_own_token_also_after_an_error(daemon: Daemon) -> None:
+def test_a_lease_is_released_under_its_own_token_also_after_an_error(daemon: Daemon) -> None:
     daemon.replies = {"lease-acquire": {"name": "job", "token": 7, "group": "", "ends_in_time": False}}
     with pytest.raises(ZeroDivisionError), Client(str(daemon.path)).lease("job", wait=3) as lease:
         assert (lease.name, lease.token) == ("job", 7)

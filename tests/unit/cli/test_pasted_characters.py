@@ -14,7 +14,7 @@ from enforcer.boot.fstab import garbled
 from enforcer.cli.doctor import node_checks
 from enforcer.cli.planning import sbd_settings
 from enforcer.cli.setup import kubernetes
-from enforcer.install.pair.services import OPTIONS, Services
+from enforcer.install.pair.services import OPTIONS, PairServices
 from enforcer.policy import parse
 from enforcer.policy.checks import cases, never
 from enforcer.policy.document import LocatedErrors
@@ -52,7 +52,7 @@ def test_a_garbled_line_is_named_and_left_as_it_is(node, table, text, odd):
     before = node.has({table: COMMENT + text.format(odd) + "\n"}).etc()
     said = node.fix("--yes")
     assert said.code == 1 and node.etc() == before
-    for told in (said.out, node_checks.fstab(node.root)[0].sentence):
+    for told in (said.out, node_checks.check_fstab(node.root)[0].sentence):
         assert f"/etc/{table}:2 has" in told and code(odd) in told
 
 
@@ -115,7 +115,7 @@ def test_a_case_file_names_it(tmp_path):
 
 def test_a_kubeconfig_names_it_and_is_not_quoted(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(kubernetes, "_this_node", lambda: kubernetes.Node(tmp_path, None))
+    monkeypatch.setattr(kubernetes, "_this_node", lambda: kubernetes.KubernetesSetupHost(tmp_path, None))
     (tmp_path / "proc").mkdir()
     (file := tmp_path / "config").write_bytes(f"{COMMENT}clusters: []\ntoken:\xa0secret\n".encode())
     said = enforcer("setup", "--kubernetes", "--kubeconfig", file).err
@@ -130,7 +130,7 @@ def test_the_settings_of_sbd_name_it(text):
 def test_the_edit_of_sanlocks_options_changes_the_option_or_nothing(tmp_path):
     (file := tmp_path / OPTIONS).parent.mkdir(parents=True)
     file.write_text('sanlock_opts="-w 0" # was -w 0\n')
-    assert Services(root=tmp_path).sanlock_options().text == 'sanlock_opts="-w 1" # was -w 0\n'
+    assert PairServices(root=tmp_path).sanlock_options().text == 'sanlock_opts="-w 1" # was -w 0\n'
     file.write_bytes('sanlock_opts="-U sanlock\xa0-w 0"\n'.encode())
     with pytest.raises(EnforcerError, match=":1 has a no-break space"):
-        Services(root=tmp_path).sanlock_options()
+        PairServices(root=tmp_path).sanlock_options()

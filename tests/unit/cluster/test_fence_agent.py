@@ -74,7 +74,7 @@ def refused(agent: FenceAgent, *, hangs: Callable[[], object] | None = None) -> 
     with pytest.raises(NotOff) as caught:
         run(agent, hangs=hangs)
     assert "[fencing.node-9]" in caught.value.hint or isinstance(caught.value, WasOff)
-    return ": ".join(filter(None, (str(caught.value), caught.value.said)))
+    return ": ".join(filter(None, (str(caught.value), caught.value.output)))
 
 
 def actions(tmp_path: Path) -> list[str]:
@@ -114,7 +114,7 @@ def test_just_before_the_power_goes_it_may_be_kept_on(make: Make, tmp_path: Path
         ("sleep 77", "did not end its metadata within 0.5 s"),
     ],
 )
-def test_who_leaves_the_node_on_or_tells_not_what_it_does_is_not_run(
+def test_an_agent_that_leaves_the_node_on_or_hides_what_it_does_is_not_run(
     make: Make, tmp_path: Path, metadata: str, why: str
 ) -> None:
     assert why in refused(make(metadata=metadata, timeout_s=0.5 if "77" in metadata else 5.0))
@@ -125,7 +125,7 @@ def test_metadata_is_asked_for_without_the_options(make: Make, tmp_path: Path) -
     assert run(make(password="hunter2", metadata=f"test ! -e {tmp_path}/log && echo '{CAN}' && exit 0"))
 
 
-def test_who_was_off_before_may_be_suspended_only_and_is_for_an_administrator(make: Make, tmp_path: Path) -> None:
+def test_a_node_already_off_may_be_just_suspended_and_is_for_an_administrator(make: Make, tmp_path: Path) -> None:
     with pytest.raises(WasOff, match=r"was off already: suspended\? another machine's plug\?") as caught:
         run(make(was=IS_OFF))
     assert "fence run node-9 --was-off" in caught.value.hint and "fence confirm" in caught.value.hint
@@ -159,14 +159,14 @@ def test_an_exit_status_of_2_does_not_say_that_a_node_is_off(
     assert actions(tmp_path) == ["status"]
 
 
-def test_an_agent_that_prints_no_status_is_believed_after_it_has_called_the_node_on(make: Make) -> None:
+def test_an_agent_that_prints_no_status_is_trusted_after_it_has_called_the_node_on(make: Make) -> None:
     """Its options were right then. Whoever prints it once must do so again."""
     assert run(make(was="exit 0", status="exit 2"))
     assert "exit status 2 without 'Status: OFF'" in refused(make(was=IS_ON, status="exit 2"))
 
 
 @pytest.mark.parametrize("code", [1, 3, 127, 255])
-def test_of_whom_it_cannot_be_told_whether_it_is_on_nothing_is_tried(make: Make, tmp_path: Path, code: int) -> None:
+def test_nothing_is_tried_on_a_node_whose_power_state_is_unknown(make: Make, tmp_path: Path, code: int) -> None:
     assert f"cannot tell whether node-9 is on (exit status {code})" in refused(make(was=f"exit {code}"))
     assert actions(tmp_path) == ["status"]
 
@@ -180,7 +180,7 @@ def test_an_off_that_does_not_end_with_0_is_none(make: Make, code: int) -> None:
     ("status", "why"),
     [("exit 0", "says that node-9 is on"), *((f"exit {code}", "cannot tell whether") for code in (1, 3, 127, 255))],
 )
-def test_without_a_status_of_2_it_is_not_off_whatever_off_said(make: Make, status: str, why: str) -> None:
+def test_without_a_status_of_2_it_is_not_off_whatever_off_printed(make: Make, status: str, why: str) -> None:
     assert why in refused(make(status=status))
 
 
@@ -207,7 +207,7 @@ def test_one_that_outlives_its_end_is_not_waited_for(
 ) -> None:
     """As who waits for a dead disk in state D does."""
     alive: list[int] = []
-    monkeypatch.setattr(fence_agent, "MOST_BYTES", 100_000)
+    monkeypatch.setattr(fence_agent, "MAX_BYTES", 100_000)
     monkeypatch.setattr(fence_agent, "END_S", 0.2)
     kill = os.killpg
     monkeypatch.setattr(os, "killpg", lambda pid, _: alive.append(pid))
@@ -219,15 +219,15 @@ def test_one_that_outlives_its_end_is_not_waited_for(
             pass_s(LONG_S)
         with pytest.raises(NotOff, match=why):
             await switching
-        assert len(run_async._LASTING) == 1
+        assert len(run_async._REAPERS) == 1
         kill(alive[-1], signal.SIGKILL)
-        assert await next(iter(run_async._LASTING)) == -signal.SIGKILL, "it is reaped behind"
+        assert await next(iter(run_async._REAPERS)) == -signal.SIGKILL, "it is reaped behind"
 
     asyncio.run(scenario())
-    assert not run_async._LASTING
+    assert not run_async._REAPERS
 
 
-def test_who_leaves_a_child_behind_is_not_waited_for_and_the_child_is_ended(make: Make, tmp_path: Path) -> None:
+def test_an_agent_that_leaves_a_child_is_not_waited_for_and_the_child_is_ended(make: Make, tmp_path: Path) -> None:
     began = time.monotonic()
     run(make(off=f"sleep 177 & echo $! > {tmp_path}/pid; exit 0"))
     assert time.monotonic() - began < LONG_S
@@ -235,11 +235,11 @@ def test_who_leaves_a_child_behind_is_not_waited_for_and_the_child_is_ended(make
 
 
 def test_one_that_talks_without_end_is_ended(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fence_agent, "MOST_BYTES", 100_000)
+    monkeypatch.setattr(fence_agent, "MAX_BYTES", 100_000)
     assert "printed too much output" in refused(make(off="yes"))
 
 
-def test_what_it_says_is_told_in_one_line_without_the_value_of_any_option(make: Make) -> None:
+def test_its_output_is_reported_in_one_line_without_the_value_of_any_option(make: Make) -> None:
     said = 'printf "first\\n\\033[31mignoring \\"password=hunter2\\" at 192.0.2.1\\n\\n" >&2; exit 1'
     told = refused(make(off=said, password='"hunter2"', ip="192.0.2.1"))
     assert told.endswith(r'(exit status 1): \x1b[31mignoring "password=..." at ...')

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from enforcer.cluster.filesystems import dlm
 from enforcer.cluster.filesystems import o2cb as o2cb_module
-from enforcer.cluster.filesystems.dlm import Dlm, status_of
+from enforcer.cluster.filesystems.dlm import Dlm, status_problem
 from enforcer.cluster.filesystems.o2cb import O2cb
 
 HEAD = "cluster nodeid 1 quorate 1 ring seq 9 9\ndaemon now 31 fence_pid 0 \n"
@@ -31,7 +31,7 @@ def asked(
     async def run(verb: str) -> str:
         return {"status": status, "dump_config": config}[verb]
 
-    return asyncio.run(Dlm(run, tmp_path / "cluster_name").state(cluster)).trouble
+    return asyncio.run(Dlm(run, tmp_path / "cluster_name").state(cluster)).problem
 
 
 @pytest.mark.parametrize(
@@ -81,19 +81,19 @@ def test_another_cluster_is_named(tmp_path: Path) -> None:
 
 
 def test_no_dlm_no_answer_and_no_tool_deny(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "does not run here" in asyncio.run(Dlm(cluster_name=tmp_path / "none").state("mg")).trouble
+    assert "does not run here" in asyncio.run(Dlm(cluster_name=tmp_path / "none").state("mg")).problem
     (tmp_path / "cluster_name").write_text("mg")
     tool = tmp_path / "dlm_tool"
     tool.write_text("#!/bin/sh\nexec sleep 60\n")
     tool.chmod(0o755)
-    monkeypatch.setattr(dlm, "ASK_S", 0.3)
+    monkeypatch.setattr(dlm, "TIMEOUT_S", 0.3)
     for path, why in (
         (tool, "did not answer"),
         (tmp_path / "gone", "No such file"),
         (Path("/bin/false"), "ended with"),
     ):
         monkeypatch.setattr(dlm, "TOOL", str(path))
-        assert why in asyncio.run(Dlm(cluster_name=tmp_path / "cluster_name").state("mg")).trouble
+        assert why in asyncio.run(Dlm(cluster_name=tmp_path / "cluster_name").state("mg")).problem
 
 
 @given(st.text(max_size=40), st.integers(0, 4))
@@ -101,7 +101,7 @@ def test_nothing_unexpected_is_taken_for_well(noise: str, line: int) -> None:
     lines = (HEAD + ONE + TWO).splitlines()
     lines.insert(line, noise)
     if noise.strip():
-        assert status_of("\n".join(lines)) is not None
+        assert status_problem("\n".join(lines)) is not None
 
 
 def o2cb(root: Path, files: Mapping[str, str]) -> None:
@@ -130,7 +130,7 @@ MOUNTED = {
 @pytest.mark.parametrize("files", [ONLINE, MOUNTED, {**ONLINE, f"{CONFIG}/heartbeat/F4D8/dev": "\n"}])
 def test_an_o2cb_that_is_well_says_nothing(tmp_path: Path, files: Mapping[str, str]) -> None:
     o2cb(tmp_path, files)
-    assert asyncio.run(O2cb(tmp_path).state("mg")).trouble == asyncio.run(O2cb(tmp_path).state("")).trouble == ""
+    assert asyncio.run(O2cb(tmp_path).state("mg")).problem == asyncio.run(O2cb(tmp_path).state("")).problem == ""
 
 
 @pytest.mark.thorough
@@ -152,21 +152,21 @@ def test_an_o2cb_that_is_unwell_denies(
 ) -> None:
     monkeypatch.setattr(o2cb_module, "TRIES", 2)
     o2cb(tmp_path, files)
-    assert why in asyncio.run(O2cb(tmp_path).state("mg")).trouble
+    assert why in asyncio.run(O2cb(tmp_path).state("mg")).problem
 
 
-def test_a_node_that_has_just_begun_to_beat_is_waited_for(tmp_path: Path) -> None:
+def test_a_node_that_has_just_started_to_beat_is_waited_for(tmp_path: Path) -> None:
     o2cb(tmp_path, {**MOUNTED, "sys/kernel/debug/o2net/connected_nodes": "\n"})
 
     async def connects() -> str:
         asked = asyncio.create_task(O2cb(tmp_path).state("mg"))
         await asyncio.sleep(0.1)
         o2cb(tmp_path, MOUNTED)
-        return (await asked).trouble
+        return (await asked).problem
 
     assert asyncio.run(connects()) == ""
 
 
 def test_another_o2cb_cluster_is_named(tmp_path: Path) -> None:
     o2cb(tmp_path, ONLINE)
-    assert "of 'other'" in asyncio.run(O2cb(tmp_path).state("other")).trouble
+    assert "of 'other'" in asyncio.run(O2cb(tmp_path).state("other")).problem

@@ -47,7 +47,7 @@ def court(node: Node, monkeypatch: pytest.MonkeyPatch) -> Court:
             raise court.table
         return court.table
 
-    monkeypatch.setattr(resolver, "companions", court.companions)
+    monkeypatch.setattr(resolver, "find_companions", court.companions)
     monkeypatch.setattr(sources, "resolve", lambda _tid, path, **_: court.paths.get(path))
     monkeypatch.setattr(dmtable, "read_table", read)
     return court

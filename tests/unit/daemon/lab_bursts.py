@@ -64,7 +64,7 @@ class JointStore(Store):
         if len(mine) < len(releases):
             raise LeaseLost("not held under that token any more")
 
-    async def clear_clean(self, _resources: Collection[ResourceId]) -> bool:
+    async def clear_clean_releases(self, _resources: Collection[ResourceId]) -> bool:
         return False
 
     def stall(self, call: str) -> tuple[asyncio.Event, asyncio.Event]:
@@ -144,7 +144,7 @@ class Group:
 
     def end(self, *some: int) -> None:
         for number in some:
-            self.node.leases.taking.permit_over(100 + number)
+            self.node.leases.taking.end_permit(100 + number)
 
     @contextlib.asynccontextmanager
     async def queued(self, first: int, *others: int) -> AsyncIterator[dict[int, asyncio.Task[Verdict]]]:

@@ -18,18 +18,18 @@ from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
 from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
-from enforcer.daemon.fencing.fences import Fences
-from enforcer.daemon.judging.answer_in_time import AnswerInTime
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.fencing.fences import Fencer
+from enforcer.daemon.judging.answer_in_time import DeadlineJudge
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.lvm.parts import VolumeParts
-from enforcer.daemon.lvm.volumes import Volumes
+from enforcer.daemon.lvm.volumes import VolumeService
 from enforcer.daemon.pools.judge import PoolJudge
 from enforcer.daemon.pools.watch import PoolWatch
-from enforcer.daemon.prepare.preparation import Preparation
+from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.requests.judge import NO_PODS, PodStages
-from enforcer.daemon.requests.request import Entry, Request
-from enforcer.daemon.requests.stages.consent import Consent
-from enforcer.daemon.requests.stages.resolver import Resolver
+from enforcer.daemon.requests.request import AskEntry, Request
+from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.resolver import DeviceResolver
 from enforcer.daemon.usage.replica_flags import ReplicaFlags
 from enforcer.daemon.wiring import judging as wiring
 from enforcer.kernel.abi import AskFlag, Op
@@ -58,7 +58,7 @@ class Court:
     options: list[bytes] = field(default_factory=list)
     table: DmTable | DmTableError = field(default_factory=lambda: DmTable("vol", "", None, ()))
     view: ClusterView = field(default_factory=NoCluster)
-    fences: Fences | None = None
+    fences: Fencer | None = None
     runs: Any = None
     clearing: Any = None
     pods: PodStages = NO_PODS
@@ -82,8 +82,8 @@ class Court:
         return self._kept("parts", make, self.whole_groups)
 
     @property
-    def volumes(self) -> Volumes:
-        make = partial(Volumes, self.node.client, self.parts, managers=self.managers)
+    def volumes(self) -> VolumeService:
+        make = partial(VolumeService, self.node.client, self.parts, managers=self.managers)
         return self._kept("volumes", make, self.parts, self.managers)
 
     @property
@@ -98,33 +98,33 @@ class Court:
         make = partial(ReplicaFlags, node.devices, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
         return self._kept("replicas", make)
 
-    def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
+    def judge(self, entry: AskEntry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
         return run(self.judging(entry))
 
-    async def judging(self, entry: Entry) -> tuple[Intent, Verdict]:
-        request = Request.of(replace(entry, asked_ns=boot_ns()))
+    async def judging(self, entry: AskEntry) -> tuple[Intent, Verdict]:
+        request = Request.from_entry(replace(entry, asked_ns=boot_ns()))
         verdict = await self.in_time().verdict(request)
         return request.intent, verdict
 
-    def in_time(self, stages: Any = None) -> AnswerInTime:
+    def in_time(self, stages: Any = None) -> DeadlineJudge:
         node, stages = self.node, stages or self.stages()
-        return AnswerInTime(
-            stages, self.preparation(), node.current, node.devices.catalogue, "fake", node.leases.covered
+        return DeadlineJudge(
+            stages, self.preparation(), node.current, node.devices.catalogue, "fake", node.leases.is_covered
         )
 
-    def without_verdict(self, entry: Entry, error: Exception) -> Verdict:
+    def without_verdict(self, entry: AskEntry, error: Exception) -> Verdict:
         """What the caller is told if the stages end like this."""
 
         async def judge(_request: Request) -> Verdict:
             raise error
 
-        return run(self.in_time(SimpleNamespace(judge=judge)).verdict(Request.of(entry)))
+        return run(self.in_time(SimpleNamespace(judge=judge)).verdict(Request.from_entry(entry)))
 
-    def preparation(self) -> Preparation:
+    def preparation(self) -> MountPreparation:
         node = self.node
-        find = resolver_of(node).find
-        return Preparation(node.current, self.runs, find, self.clearing)
+        find = resolver_of(node).resolve
+        return MountPreparation(node.current, self.runs, find, self.clearing)
 
     def stages(self) -> PoolJudge:
         return self._kept("stages", self._wire, self.view, self.fences, self.volumes, self.pods)
@@ -137,7 +137,7 @@ class Court:
             me=node.client.me,
             policy=node.current,
             store=node.store,
-            store_state=StoreState(),
+            store_state=StoreHealth(),
             recorder=SimpleNamespace(verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))),
             disks=node.disks,
             reserved=ReservedLuns((), node.sysfs, node.client.me.boot_id),
@@ -154,7 +154,7 @@ class Court:
             base,
             core,
             resolver=resolver_of(node),
-            consent=Consent(self.view, node.leases, lvm_programs=()),
+            manager_stage=ManagerStage(self.view, node.leases, lvm_programs=()),
             fences=self.fences,
             fencings=lab_fencings(self.view, node.store, node.client.me.node),
             volumes=self.volumes,
@@ -176,9 +176,9 @@ class Court:
         return self.beside
 
 
-def resolver_of(node: Node) -> Resolver:
+def resolver_of(node: Node) -> DeviceResolver:
     local = LocalDisks(node.devices.table, node.devices.catalogue, node.tables, node.disks)
-    return Resolver(node.devices, node.leases, node.tables, node.disks, local)
+    return DeviceResolver(node.devices, node.leases, node.tables, node.disks, local)
 
 
 def outdated_watch_of(node: Node) -> OutdatedWatch:
@@ -186,10 +186,10 @@ def outdated_watch_of(node: Node) -> OutdatedWatch:
     return OutdatedWatch(stacks, node.devices, node.tables, node.disks, node.client.me, lambda *_: None)
 
 
-def entry(op: Op = Op.FILE_OPEN, dev: DevNum | None = SECOND, *, flags: int = 0, **more: Any) -> Entry:
+def entry(op: Op = Op.FILE_OPEN, dev: DevNum | None = SECOND, *, flags: int = 0, **more: Any) -> AskEntry:
     empty: dict[str, Any] = dict.fromkeys(("arg", "cmd", "mount_ns"), 0)
     texts: Mapping[str, bytes] = {"comm": b"prog", "fstype": b"", "source": b"", "target": b""}
-    return Entry(
+    return AskEntry(
         **{
             **empty, **texts, "op": op, "number": 5, "tid": 4194305, "tgid": 4194305, "uid": 0, "start_ns": 1,
             "asked_ns": boot_ns(), "dev": dev, "syscall_nr": 257, "flags": AskFlag(flags), **more,
@@ -197,7 +197,7 @@ def entry(op: Op = Op.FILE_OPEN, dev: DevNum | None = SECOND, *, flags: int = 0,
     )  # grouped by meaning  # fmt: skip
 
 
-def mount(dev: DevNum | None = SECOND, op: Op = Op.SB_MOUNT, **more: Any) -> Entry:
+def mount(dev: DevNum | None = SECOND, op: Op = Op.SB_MOUNT, **more: Any) -> AskEntry:
     return entry(op, dev, **{"fstype": b"ext4", "target": b"/srv", "syscall_nr": 165, **more})
 
 

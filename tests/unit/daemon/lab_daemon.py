@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, cast
 
 from enforcer import settings
-from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.base.tasks import Tasks
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.assembly import DaemonParts, assemble
+from enforcer.daemon.base.tasks import DaemonTasks
+from enforcer.daemon.wiring.core import StartOptions
 from tools.rig.gate import FakeGate
 
 SETTINGS = """
@@ -33,7 +33,7 @@ policy_dirs = ["{where}/policy.d"]
 class Lab:
     where: Path
     gate: FakeGate = field(default_factory=FakeGate)
-    tasks: Tasks = field(default_factory=Tasks)
+    tasks: DaemonTasks = field(default_factory=DaemonTasks)
 
     def __post_init__(self) -> None:
         (self.where / "policy.d").mkdir()
@@ -43,13 +43,13 @@ class Lab:
     def policy(self, implicit: str) -> None:
         (self.where / "policy.d/90-default.toml").write_text(f'[defaults]\nimplicit = "{implicit}"\n')
 
-    def how(self) -> Start:
+    def how(self) -> StartOptions:
         file = self.where / "enforcer.toml"
         file.write_text(SETTINGS.format(where=self.where))
-        return Start(settings.load(file), pinned=False, root=self.where / "root")
+        return StartOptions(settings.load(file), pinned=False, root=self.where / "root")
 
-    async def start(self, stack: AsyncExitStack) -> Parts:
-        return await put_together(self.how(), self.gate.in_force(), self.tasks, stack)
+    async def start(self, stack: AsyncExitStack) -> DaemonParts:
+        return await assemble(self.how(), self.gate.in_force(), self.tasks, stack)
 
     async def ask(self, verb: str, **fields: object) -> dict[str, Any]:
         """The answer on the control socket."""

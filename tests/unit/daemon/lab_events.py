@@ -11,10 +11,10 @@ from typing import Any
 from lab_node import SECOND, Node, turn
 from lab_waiting import until
 
-from enforcer.daemon.control.events import News
-from enforcer.daemon.leases.lease_news import LeaseNews
+from enforcer.daemon.control.events import EventPublisher
+from enforcer.daemon.leases.lease_news import LeaseEvents
 from enforcer.daemon.mounts.mount_memory import MountMemory
-from enforcer.daemon.mounts.mounts import Mounts
+from enforcer.daemon.mounts.mounts import MountTracker
 from enforcer.kernel import abi
 from enforcer.kernel.abi import EventFlag, EventKind
 from enforcer.kernel.events import KernelEvent
@@ -30,7 +30,7 @@ MOUNT = Caller(pid=77, tid=77, uid=0, comm="mount", unit="session-3.scope")
 class Subscriber:
     """Reads the events of a node from now on."""
 
-    news: News
+    news: EventPublisher
     request: Mapping[str, object] = field(default_factory=dict)
     told: list[Mapping[str, Any]] = field(default_factory=list)
 
@@ -52,7 +52,7 @@ class Subscriber:
         await self.task
 
 
-async def subscribe(news: News, request: Mapping[str, object] | None = None) -> Subscriber:
+async def subscribe(news: EventPublisher, request: Mapping[str, object] | None = None) -> Subscriber:
     """What happens from now on is told."""
     subscriber = Subscriber(news, request or {})
     await turn()
@@ -70,10 +70,10 @@ class Mounting:
 
     def start(self) -> None:
         """A daemon that begins, perhaps after another."""
-        self.news = News("node-1")
+        self.news = EventPublisher("node-1")
         node, memory = self.node, MountMemory(self.node.sysfs / "mounts.json", "boot-1")
         self.heard: list[tuple[str, GuardedMount]] = []
-        self.mounts = Mounts(
+        self.mounts = MountTracker(
             node.devices,
             node.tables,
             node.current,
@@ -83,7 +83,7 @@ class Mounting:
             changed=lambda *change: self.heard.append(change),
             found=lambda *_: None,
         )
-        self.leases = LeaseNews(self.news)
+        self.leases = LeaseEvents(self.news)
 
     def attach(self, dev: DevNum, *targets: str, options: str = "rw") -> None:
         """Its mount points from now on."""
@@ -104,23 +104,23 @@ class Mounting:
             "at_ns": boot_ns(), "intent": 5, "tid": 77, "tgid": 77, "uid": 0, "start_ns": 1, "mode": 0, "error": 0,
             "state": 0, "flags": EventFlag(0), "syscall_nr": 165, "mount_ns": 0, "comm": b"mount", "fstype": b"ext4",
         } | more  # grouped by meaning  # fmt: skip
-        self.mounts.hear(KernelEvent(kind, dev=dev, object=address, **about))
+        self.mounts.on_kernel_event(KernelEvent(kind, dev=dev, object=address, **about))
 
     def permit(self, dev: DevNum, target: str = "", caller: Caller = MOUNT) -> None:
         """The verdict for a caller that wants to mount it."""
         intent = Intent(5, UseKind.MOUNT, caller, "ext4", "/dev/x", target, dev=dev)
-        self.mounts.judged(intent, Verdict(Effect.PERMIT, 0, Source.STORE, "the lease is held here"))
+        self.mounts.on_verdict(intent, Verdict(Effect.PERMIT, 0, Source.STORE, "the lease is held here"))
 
     async def mount(self, address: int, dev: DevNum = SECOND, target: str = "/srv/db") -> None:
         self.permit(dev, target)
         self.superblock(address, dev)
         self.attach(dev, target)
         self.tell(EventKind.MOUNT_DONE, dev, address)
-        await self.mounts.look()
+        await self.mounts.refresh()
 
     async def umount(self, address: int, dev: DevNum = SECOND) -> None:
         self.attach(dev)
         self.tell(EventKind.UMOUNT, dev, 0)
         del self.node.tables.supers[address]
         self.tell(EventKind.SB_GONE, dev, address)
-        await self.mounts.look()
+        await self.mounts.refresh()

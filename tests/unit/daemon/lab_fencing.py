@@ -14,12 +14,12 @@ from enforcer.cluster.fence_agent import NotOff, WasOff
 from enforcer.cluster.view import NoCluster, Quorum
 from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.daemon.fencing import fences as module
-from enforcer.daemon.fencing.fence_agents import Agents
-from enforcer.daemon.fencing.fences import Fences
+from enforcer.daemon.fencing.fence_agents import FenceAgents
+from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.lease import Denied, HeldLease, Holder
-from enforcer.settings import FenceAgent, Fencing
-from enforcer.stores.claims import Witness, check_fence, refusal
+from enforcer.settings import FenceAgent, FencingSettings
+from enforcer.stores.claims import NodeLiveness, check_fence, make_refusal
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 NEWER = Holder(OTHER.node, "boot-10", "session-10")
@@ -42,8 +42,8 @@ class FencedStore(Store):
             raise StoreUnavailable("the lease store did not answer")
         return await super().leases(lun)
 
-    def witness(self) -> Witness:
-        return Witness(self.present, frozenset(self.fenced), self.gone)
+    def witness(self) -> NodeLiveness:
+        return NodeLiveness(self.present, frozenset(self.fenced), self.gone)
 
     def _held(self, lun: str | None = None) -> list[HeldLease]:
         leases = [lease for lease in self.records.values() if lun in (None, lease.resource.lun)]
@@ -71,7 +71,7 @@ class Lab:
     """This node, one that is gone and has left a lease, and an agent that does what the test says."""
 
     store: FencedStore = field(default_factory=FencedStore)
-    settings: Fencing = field(default_factory=lambda: Fencing(True, AGENTS))
+    settings: FencingSettings = field(default_factory=lambda: FencingSettings(True, AGENTS))
     quorum: Quorum = Quorum.NONE
     runs: list[str] = field(default_factory=list)
     told: list[tuple[str, str]] = field(default_factory=list)
@@ -88,10 +88,10 @@ class Lab:
     def gone(self) -> None:
         self.store.present.pop(OTHER.node, None)
 
-    def fences(self) -> Fences:
+    def fences(self) -> Fencer:
         view = View(lambda: self.quorum)
-        agents = Agents(self.settings, ME.node, switch_off=self.off)
-        return Fences(
+        agents = FenceAgents(self.settings, ME.node, switch_off=self.off)
+        return Fencer(
             agents,
             self.store,
             view,
@@ -124,11 +124,11 @@ class Lab:
 
 def make_lab(monkeypatch: pytest.MonkeyPatch) -> Lab:
     """In which nobody waits for long."""
-    monkeypatch.setattr(module, "AGAIN_S", 0.01)
+    monkeypatch.setattr(module, "RETRY_S", 0.01)
     monkeypatch.setattr(module, "SLACK_S", 0.0)
     return Lab()
 
 
 def blocked(lab: Lab) -> Denied:
     """What who wants a lease of that node is told."""
-    return refusal(tuple(lab.store._held()))
+    return make_refusal(tuple(lab.store._held()))

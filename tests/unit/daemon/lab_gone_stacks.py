@@ -73,17 +73,17 @@ async def in_use(host, stack, *, raw=False):
 
 async def restart(host):
     host.start()
-    await host.leases.take_up()
+    await host.leases.adopt_with_facts()
 
 
 async def table(host, name, target="linear"):
     """Ask for a table. Returns the verdict of the stage, if it has one. Without a ``name``, no map was found."""
-    request = Request.of(TABLE)
+    request = Request.from_entry(TABLE)
     targets = (DmTarget(0, 8, target, b"8:16 0" * (target == "linear")),)
-    request.found.named = DmTable("map", "", host.numbers[name], targets) if name else None
-    request.found.table = DmTable("map", "", None, targets)
+    request.resolved.named_table = DmTable("map", "", host.numbers[name], targets) if name else None
+    request.resolved.table = DmTable("map", "", None, targets)
     request.deadline_ns = TABLE.asked_ns + int(100 * LONG_S * 1e9)
-    return await refuse_dead_map(host.leases.vacancy.gone, request)
+    return await refuse_dead_map(host.leases.vacancy.gone_disks, request)
 
 
 def error_table(host, monkeypatch):

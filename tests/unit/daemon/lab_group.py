@@ -26,8 +26,8 @@ import pytest
 from lab_daemon import Lab
 from lab_waiting import wait_for
 
-from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.assembly import DaemonParts, assemble
+from enforcer.daemon.base.loop import DaemonLoop
 from enforcer.daemon.checks import paths
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum
@@ -48,7 +48,7 @@ SAN = daemon.POLICY
 STEP_S = 1 / 16  # sums of it are exact, so no timer is left with a rest that is too short to wait for
 
 
-class StillLoop(Loop):
+class StillLoop(DaemonLoop):
     """Its clock is ``now_s``. ``handed``: all that went to a thread."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class StillLoop(Loop):
 class Host:
     """Does what LVM and the kernel do. Volume 3 is ``vg/lv3``, lies in extent 3, and gets the map ``dm-3``."""
 
-    parts: Parts
+    parts: DaemonParts
 
     def __init__(self, where: Path, volumes: int) -> None:
         self.loop: Any = asyncio.get_running_loop()
@@ -195,7 +195,7 @@ def on_a_host(where: Path, scenario: Callable[[Host], Awaitable[T]], *, policy: 
         began_s = time.monotonic()
         patch.setattr(paths, "time", SimpleNamespace(monotonic=lambda: began_s + host.loop.now_s))
         async with contextlib.AsyncExitStack() as stack:
-            host.parts = await put_together(
+            host.parts = await assemble(
                 replace(lab.how(), disks=host.disks, uevents=host.uevents), host.gate.in_force(), lab.tasks, stack
             )
             await host.loop.settle()

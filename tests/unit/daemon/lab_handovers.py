@@ -38,9 +38,11 @@ class Side(Shared):
         self.answers = threading.Event()
         self.answers.set()
         self.store.during = self._note_wishes
-        monkeypatch.setattr(qemu, "process", lambda _: qemu.Process.of("kvm", f"-id 1 {self.options}".split()))
+        monkeypatch.setattr(
+            qemu, "read_process", lambda _: qemu.GuestProcess.from_command_line("kvm", f"-id 1 {self.options}".split())
+        )
         monkeypatch.setattr(agreement, "SOON_POLL_S", 0.001)
-        monkeypatch.setattr(agreement, "soon_ns", self._soon_ns)
+        monkeypatch.setattr(agreement, "last_try_ns", self._soon_ns)
 
     def _soon_ns(self, *_):
         """A caller gets a few tries, however slow the machine is."""
@@ -72,8 +74,8 @@ class Side(Shared):
     async def round(self):
         before = asyncio.all_tasks()
         stored = await self.store.leases()
-        await self.volumes.handovers.hear(stored)
-        await self.volumes.double_writes.hear(stored)
+        await self.volumes.handovers.on_snapshot(stored)
+        await self.volumes.double_writes.on_snapshot(stored)
         await asyncio.gather(*asyncio.all_tasks() - before)
 
     def offered(self, own):

@@ -12,19 +12,19 @@ from lab_node import OTHER, SECOND, A, B
 from lab_waiting import LONG_S
 
 from enforcer.daemon.checks import marks
-from enforcer.daemon.checks.mark_exemptions import ANYBODY, Asker
+from enforcer.daemon.checks.mark_exemptions import ORDINARY_CALLER, MarkCaller
 from enforcer.daemon.checks.veto_verb import VetoVerb
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.model import manager_names, node_state, request_clock
-from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.disks.volumes import METADATA, inside
+from enforcer.model.disks.volumes import METADATA, child_resource
 from enforcer.model.lease import NodeRecord
-from enforcer.model.node_state import Guard, LunGuard, NodeState
+from enforcer.model.node_state import GuardLevel, LunGuard, NodeState
 from tools.rig.disks import Does
 
 ID, HOST = "ha1", "db2.example.org"  # the system ID in PV
-ENFORCES = LunGuard(Guard.ENFORCE)
+ENFORCES = LunGuard(GuardLevel.ENFORCE)
 
 
 def peer(
@@ -32,7 +32,7 @@ def peer(
 ):
     """Make the record of a node, as its daemon would publish it."""
     state = NodeState(**{"boot_id": holder.boot_id, "guards": dict.fromkeys(luns, guard), **state})
-    told = Published(frozenset(luns), host=names[0], system_id=names[1])
+    told = PublishedFacts(frozenset(luns), host=names[0], system_id=names[1])
     told = replace(told, manager_name=called and manager_names.entry(holder.boot_id, called))
     told = told if unleased is None else replace(told, unleased=frozenset(unleased))
     told = replace(told, state=node_state.write(state, luns) if guard else "")
@@ -61,23 +61,25 @@ class Site:
     async def _call(self, call):
         self.now_s += call == "leases"
 
-    async def asks(self, device=SECOND, asker=ANYBODY, deadline_s=200):
+    async def asks(self, device=SECOND, asker=ORDINARY_CALLER, deadline_s=200):
         device = self.node.there[device] if isinstance(device, DevNum) else device
         with request_clock.running(deadline_s):
-            outcome = await self.node.leases.acquire(device, 1, {}, budget_s=LONG_S, want=Want(asker=asker))
-        self.node.leases.taking.permit_over(1)
+            outcome = await self.node.leases.acquire(device, 1, {}, budget_s=LONG_S, want=LeaseTerms(asker=asker))
+        self.node.leases.taking.end_permit(1)
         await self.node.leases.releases.release_unused()
         return outcome
 
     async def lvm_asks(self, **more):
         """LVM needs only the lease of the metadata, which no lease of a volume is in the way of."""
-        return await self.asks(replace(self.node.there[SECOND], resources=(inside(B, METADATA),)), **more)
+        return await self.asks(replace(self.node.there[SECOND], resources=(child_resource(B, METADATA),)), **more)
 
     async def qemu_asks(self, dev=SECOND, **more):
-        return await self.asks(dev, Asker(guest_disk=self.node.there[dev]), **more)
+        return await self.asks(dev, MarkCaller(guest_disk=self.node.there[dev]), **more)
 
     async def clear(self, resource=B):
         verb = VetoVerb(
-            self.node.leases.vetoes.cleans, lambda *said: self.notices.append(said), self.node.leases.vetoes
+            self.node.leases.mark_checker.clean_releases,
+            lambda *said: self.notices.append(said),
+            self.node.leases.mark_checker,
         )
         return await verb.clear({"resources": [str(resource)]})

@@ -25,17 +25,17 @@ from enforcer.daemon.leases.release import releases
 from enforcer.daemon.requests import default_wait
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage import counts as use_counts
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.wiring import lease_parts
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
-from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
-from enforcer.model.reservations.roster import Member
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, LeaseStatus, NodeRecord
+from enforcer.model.reservations.roster import RosterMember
 from enforcer.policy.rules import Defaults, Match, Policy, Rule
 from enforcer.storage.identity.system import SystemDevices
 from enforcer.storage.usage.scan import Usage
-from enforcer.stores.claims import Witness, judge, refusal
+from enforcer.stores.claims import NodeLiveness, judge, make_refusal
 from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.rig.disks import Does, LabDisks
@@ -90,10 +90,10 @@ class Store:
         self.facts: list[Mapping[str, str]] = []
         self.fenced: dict[tuple[str, str], str] = {}
         self.turns: dict[str, tuple[str, int]] = {}
-        self.members: dict[str, tuple[Member, ...]] = {}
+        self.members: dict[str, tuple[RosterMember, ...]] = {}
 
     def rosters(self) -> LabRosters:
-        return LabRosters(ME, self.members, self.records, lambda: Witness(self.present), self._reach)
+        return LabRosters(ME, self.members, self.records, lambda: NodeLiveness(self.present), self._reach)
 
     async def open(self) -> None: ...
 
@@ -124,7 +124,7 @@ class Store:
         return {r: lease.token for (r, node), lease in self.records.items() if node == ME.node}
 
     def _held(self, lun: str | None = None) -> list[HeldLease]:
-        witness = Witness(self.present)
+        witness = NodeLiveness(self.present)
         leases = [lease for lease in self.records.values() if lun in (None, lease.resource.lun)]
         return [HeldLease(lease, witness.liveness(lease.holder)) for lease in leases]
 
@@ -133,11 +133,11 @@ class Store:
         try:
             await self._reach("acquire")
         except StoreUnavailable as error:
-            return Denied(Standing.UNKNOWN, str(error))
+            return Denied(LeaseStatus.UNKNOWN, str(error))
         ruling = judge(claims, ME, self._held())
         if ruling.blocking:
-            return refusal(ruling.blocking)
-        fresh = ruling.fresh(self.told)
+            return make_refusal(ruling.blocking)
+        fresh = ruling.is_fresh(self.told)
         if ruling.held_token is None:
             self.token += 1
             for lease in ruling.leases(self.token, "", Guarantee.NONE, dict(facts)):
@@ -146,7 +146,7 @@ class Store:
         try:
             await self._answer("acquire")
         except StoreUnavailable as error:
-            return Denied(Standing.UNKNOWN, str(error))
+            return Denied(LeaseStatus.UNKNOWN, str(error))
         self.told.update((lease.resource, lease.token) for lease in leases)
         return Granted(leases[0].token, leases, fresh)
 
@@ -215,13 +215,13 @@ class NodeDisks(LabDisks):
         super().does(what, dev)
 
     def is_open(self, dev: DevNum) -> bool | None:
-        counts = self.node.tables.ledger.get(dev.to_kernel()) or abi.Ledger()
+        counts = self.node.tables.ledger.get(dev.to_kernel()) or abi.LedgerEntry()
         return bool(self.node.openers.get(dev) or dev in self.node.used or counts.uses > counts.unpermitted)
 
-    def write_off(self, dev: DevNum) -> None:
+    def reset_inflight(self, dev: DevNum) -> None:
         self.node.tables.ledger[dev.to_kernel()].inflight = 0
 
-    def uses(self) -> dict[DevNum, Usage]:
+    def scan_uses(self) -> dict[DevNum, Usage]:
         self.node.scans += 1
         return self.node.found()
 
@@ -268,14 +268,14 @@ class Node:
         identities: Any = SimpleNamespace(
             devices=lambda: tuple(self.there),
             resolve=self.resolve,
-            together=lambda some: [(identities.generation(dev), identities.resolve(dev)) for dev in some],
+            resolve_many=lambda some: [(identities.generation(dev), identities.resolve(dev)) for dev in some],
             generation=lambda dev: self.there[dev].name if dev in self.there else None,
             system=self.system,
             dm_device=lambda **_: self.map_of_table,
-            carries=lambda dev, **_: dev in self.carriers,
+            is_held_only_by_carriers=lambda dev, **_: dev in self.carriers,
             is_multipath=lambda dev: dev == MAP,
-            learn=lambda: False,
-            learn_all=lambda: None,
+            refresh_names=lambda: False,
+            read_all_names=lambda: None,
         )
         self.devices = Devices(
             self.tables,
@@ -288,7 +288,7 @@ class Node:
             outdated=no_outdated_stacks(),
         )
         self.client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
-        uses = Uses(self.tables, self.disks)
+        uses = UseCounts(self.tables, self.disks)
         self.reserving = self.reservations()
         self.leases = lab_leases(
             self.client, self.devices, uses, self.disks, self.reserving, lambda *what: self.tell(*what)
@@ -335,7 +335,7 @@ class Node:
 
     def count(self, dev: DevNum, uses: int = 0, inflight: int = 0, unpermitted: int = 0) -> None:
         """``unpermitted``: of the uses, those that wait for a verdict or were refused."""
-        self.tables.ledger[dev.to_kernel()] = abi.Ledger(uses=uses, inflight=inflight, unpermitted=unpermitted)
+        self.tables.ledger[dev.to_kernel()] = abi.LedgerEntry(uses=uses, inflight=inflight, unpermitted=unpermitted)
 
     def close(self, dev: DevNum, pid: int) -> None:
         """A process has closed the device now."""
@@ -345,7 +345,7 @@ class Node:
         """What the programs in the kernel write down when somebody asks a device's block size."""
         counts = self.tables.ledger.get(dev.to_kernel())
         if counts is not None:
-            now = abi.Ledger.from_buffer_copy(counts)
+            now = abi.LedgerEntry.from_buffer_copy(counts)
             now.openers, now.looks = 1 + self.openers.get(dev, 0), counts.looks + 1
             self.tables.ledger.put(dev.to_kernel(), now)
 
@@ -373,7 +373,7 @@ class Node:
     async def hold(self, device: Device) -> Granted:
         """Take it for a use that has begun and is over."""
         granted = await self.take(device)
-        self.leases.taking.permit_over(1)
+        self.leases.taking.end_permit(1)
         return granted
 
     def held(self) -> dict[ResourceId, tuple[int, str]]:

@@ -11,7 +11,7 @@ from lab_court import entry
 from lab_node import DISK, OTHER, SECOND, disk
 from lab_pool_labels import ZFS_LIST_AT, zfs_label
 
-from enforcer.daemon.leases.release.release_notices import is_let_go
+from enforcer.daemon.leases.release.release_notices import is_being_released
 from enforcer.daemon.pools import judge, watch
 from enforcer.daemon.pools.late_members import LateMembers
 from enforcer.daemon.pools.older_pools import OlderPools
@@ -20,7 +20,7 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.storage import mounts
 from enforcer.storage.pools import md
-from enforcer.storage.pools.zfs import Config
+from enforcer.storage.pools.zfs import ZfsConfig
 from tools.rig.disks import SIZE
 from tools.rig.labels import md_label
 
@@ -30,7 +30,7 @@ THIRD = DevNum(8, 64)
 C = ResourceId("wwn-c")
 ADD_NEW_DISK = 0x40140921
 PATHS = {b"/dev/a": DISK, b"/dev/b": SECOND, b"/dev/c": THIRD}
-MIRROR = Config(TANK, (b"/dev/a", b"/dev/b"))
+MIRROR = ZfsConfig(TANK, (b"/dev/a", b"/dev/b"))
 
 
 class Site:
@@ -39,7 +39,7 @@ class Site:
     def __init__(self, court, monkeypatch):
         self.court, self.node, self.store = court, court.node, court.node.store
         self.in_md, self.imported, self.suspended, self.tool_runs = {}, {}, False, True
-        self.conflicts, self.config = [], Config()
+        self.conflicts, self.config = [], ZfsConfig()
         court.paths |= PATHS
         self.node.add(disk(THIRD, "sde", C))
         for dev in PATHS.values():
@@ -47,10 +47,12 @@ class Site:
         (self.node.sysfs / "proc/spl").mkdir(parents=True)
         (self.node.sysfs / "proc/mdstat").touch()
         self.node.disks.zfs = SimpleNamespace(
-            all=lambda: self.imported, whole=lambda name: self.imported[name], is_suspended=lambda _: self.suspended
+            configs=lambda: self.imported,
+            full_config=lambda name: self.imported[name],
+            is_suspended=lambda _: self.suspended,
         )
         monkeypatch.setattr(md, "members", lambda _: self.in_md)
-        monkeypatch.setattr(mounts, "node", lambda _, path: [PATHS[path]] if path in PATHS else [])
+        monkeypatch.setattr(mounts, "device_at", lambda _, path: [PATHS[path]] if path in PATHS else [])
         monkeypatch.setattr(judge, "read_command", lambda *_: (b"tank", self.config))
         for module in (watch, judge):  # a thread may have another name than its process
             monkeypatch.setattr(module, "running", lambda _: "leader" if self.tool_runs else None)
@@ -60,14 +62,14 @@ class Site:
     def start(self):
         node = self.node
         self.watch = self.court.watch
-        self.late = LateMembers(node.devices, node.leases, self.watch.readings)
+        self.late = LateMembers(node.devices, node.leases, self.watch.reader)
         self.older = OlderPools(
             node.devices,
             node.leases,
             self.watch,
             lambda *_: None,
-            is_let_go=partial(is_let_go, node.client),
-            in_store=node.store.leases,
+            is_being_released=partial(is_being_released, node.client),
+            stored_leases=node.store.leases,
         )
 
     @property
@@ -89,7 +91,7 @@ class Site:
     async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
         node, self.tool_runs = self.node, True
         verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more)))[1]
-        node.leases.taking.permit_over(5)
+        node.leases.taking.end_permit(5)
         return verdict
 
     async def zfs(self, command, config=MIRROR):
@@ -100,9 +102,11 @@ class Site:
         """The tool has ended. Returns what is held after some looks."""
         self.tool_runs = False
         for _ in range(3):
-            await self.watch.look()
-            await self.late.look(self.node.now())
-            await self.older.cover(SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources)))
+            await self.watch.scan()
+            await self.late.check_stopped_pools(self.node.now())
+            await self.older.acquire_missing_leases(
+                SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources))
+            )
             await self.node.leases.releases.release_unused()
         return set(self.store.ours())
 

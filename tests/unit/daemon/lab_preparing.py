@@ -10,9 +10,9 @@ from typing import Any
 from lab_court import Court, mount
 from lab_node import run
 
-from enforcer.audit.failures import Failures
-from enforcer.daemon.prepare.commands import Commands
-from enforcer.daemon.prepare.runs import Runs
+from enforcer.audit.failures import FailureLog
+from enforcer.daemon.prepare.commands import CommandRunner
+from enforcer.daemon.prepare.runs import PreparationRuns
 from enforcer.kernel import abi
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import decode
@@ -43,9 +43,9 @@ class Site:
 
     def start(self) -> None:
         """A daemon of this boot."""
-        commands = Commands(scopes=False, failures=Failures(self.where))
-        in_use = self.court.node.leases.uses.mounted_or_open
-        self.runs = self.court.runs = Runs(self.where, self.notice, in_use, commands)
+        commands = CommandRunner(scopes=False, failures=FailureLog(self.where))
+        in_use = self.court.node.leases.uses.is_mounted_or_open
+        self.runs = self.court.runs = PreparationRuns(self.where, self.notice, in_use, commands)
 
     def notice(self, _kind: str, sentence: str, facts: object) -> None:
         self.facts.append(facts)
@@ -101,10 +101,10 @@ class Site:
         self.court.node.count(dev, uses=int(used))
 
     def _tell(self, kind: EventKind, dev: DevNum, **more: int) -> None:
-        raw = abi.Event(kind=kind, dev=dev.to_kernel(), **more)
+        raw = abi.RawEvent(kind=kind, dev=dev.to_kernel(), **more)
         event = decode(bytes(raw))
         assert event is not None
-        self.court.preparation().heard(event)
+        self.court.preparation().on_event(event)
 
 
 def play(site: Site, scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:

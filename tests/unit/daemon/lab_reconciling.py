@@ -11,17 +11,17 @@ from typing import Any
 from lab_node import ME, Node
 
 from enforcer.cluster.view import ClusterView, NoCluster
-from enforcer.daemon.leases.conflicts import Conflicts
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.conflicts import ConflictTracker
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
-from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.requests.stages.consent import ManagerStage
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.node.session import SessionFacts
 from enforcer.policy.rules import Defaults, Policy
-from enforcer.stores.board import Board, NoBoard
+from enforcer.stores.board import ConflictBoard, LocalConflictBoard
 
 
 @dataclass
@@ -30,7 +30,7 @@ class Round:
 
     node: Node
     cache: Path
-    board: Board = field(default_factory=NoBoard)
+    board: ConflictBoard = field(default_factory=LocalConflictBoard)
     view: ClusterView = field(default_factory=NoCluster)
     notices: list[tuple[str, str]] = field(default_factory=list)
     facts: dict[str, object] = field(default_factory=dict)  # of the last notice of each kind
@@ -41,18 +41,18 @@ class Round:
         """A daemon that begins, perhaps after another."""
         node, self.started = self.node, True
         node.build()
-        self.state = StoreState()
+        self.state = StoreHealth()
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
-        self.conflicts = Conflicts(self.board, node.devices.entries, ME, self.notice, in_handovers=dict)
-        consent = Consent(self.view, node.leases, lvm_programs=())
+        self.conflicts = ConflictTracker(self.board, node.devices.entries, ME, self.notice, in_handovers=dict)
+        consent = ManagerStage(self.view, node.leases, lvm_programs=())
         (node.sysfs / "proc").mkdir(exist_ok=True)
         (node.sysfs / "proc/diskstats").touch()
         writers = UnleasedWriters(node.devices, self.uncounted, node.disks)
-        node.tell = writers.hear
+        node.tell = writers.on_leases_changed
         covered = CoveredUses(
             node.devices, node.leases, consent, self.conflicts, self.notice, writers=writers, pools=None
         )
-        neighbours = Neighbours(
+        neighbours = NeighbourExchange(
             node.store,
             node.devices,
             node.current,
@@ -79,7 +79,7 @@ class Round:
             self.uncounted,
             covered,
             self.state,
-            on_look=(),
+            on_store_read=(),
             on_leases=(),
             report=None,
             pause=asyncio.sleep,
@@ -94,10 +94,10 @@ class Round:
         if not self.started:
             self.start()
         for _ in range(times):
-            await self.reconciler.once()
+            await self.reconciler.run_once()
 
     def guard(self, *rules: Any, **defaults: Any) -> None:
         """A reload."""
         self.node.policy = Policy(rules=rules, defaults=Defaults(**defaults), generation=8)
-        self.node.devices.scanner.reclassify()
-        self.uncounted.look_again()
+        self.node.devices.scanner.scan_all_blocking()
+        self.uncounted.request_scan()

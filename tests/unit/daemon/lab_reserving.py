@@ -20,12 +20,12 @@ from lab_waiting import LONG_S, pass_s, until
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import MOVE_S
-from enforcer.daemon.reservations.watch import Watch
+from enforcer.daemon.reservations.watch import ReservationWatch
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Guarantee, Holder, Lease
-from enforcer.model.reservations.roster import Boot, Member, boot_of
+from enforcer.model.reservations.roster import Boot, RosterMember, boot_of
 from enforcer.settings.eviction import Eviction
-from enforcer.stores.claims import Witness, judge, refusal
+from enforcer.stores.claims import NodeLiveness, judge, make_refusal
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.array import Array, NvmePath, ScsiPath
 from tools.rig.disks import LabDisks
@@ -55,14 +55,14 @@ class World:
     place: Path
     array: Array = field(default_factory=Array)
     records: dict[tuple[ResourceId, str], Lease] = field(default_factory=dict)
-    members: dict[str, tuple[Member, ...]] = field(default_factory=dict)
+    members: dict[str, tuple[RosterMember, ...]] = field(default_factory=dict)
     present: dict[str, Holder] = field(default_factory=dict)
     gone: set[Boot] = field(default_factory=set)
     fenced: set[Boot] = field(default_factory=set)
     token: int = 0
 
-    def witness(self) -> Witness:
-        return Witness(self.present, self.fenced, self.gone)
+    def witness(self) -> NodeLiveness:
+        return NodeLiveness(self.present, self.fenced, self.gone)
 
     def node(self, name: str, by: str = "disk", **more: Any) -> Machine:
         return Machine(self, name, by, **more)
@@ -146,11 +146,11 @@ class Machine:
         self.devices: Any = SimpleNamespace(
             catalogue=SimpleNamespace(
                 on_lun=lambda _: self.all_devices(),
-                beside_volumes=lambda _: self.all_devices(),
-                watched=lambda _: False,
+                non_volumes_on=lambda _: self.all_devices(),
+                is_audited=lambda _: False,
             ),
             publication=SimpleNamespace(luns=lambda: frozenset({LUN.lun, "of-others"})),
-            uses=SimpleNamespace(lost=list, unseen=False, used_uncounted=lambda _: False),
+            uses=SimpleNamespace(lost_devices=list, first_scan_pending=False, has_uncounted_use=lambda _: False),
             other_nodes=SimpleNamespace(names=SimpleNamespace(neighbours=self.neighbours)),
             classifier=SimpleNamespace(is_loading=lambda _: False),
         )
@@ -176,14 +176,14 @@ class Machine:
             bystanders=no_bystanders(),
         )
         self.evictions: list[str] = []
-        self.watch = Watch(
+        self.watch = ReservationWatch(
             self.reservations,
             self.leases.values,
             self.notice,
             self.run_dir,
-            evicted=self.evictions.append,
+            on_evicted=self.evictions.append,
             stop_others=ignore_async,
-            hear_rosters=ignore,
+            on_rosters=ignore,
         )
 
     def notice(self, kind: str, sentence: str) -> None:
@@ -218,7 +218,7 @@ class Machine:
 
     async def load(self, paths: list[Device]) -> str:
         """Load a table for its map. Says why the gate refuses it."""
-        if not (reason := await self.reservations.admit(MAP, paths)):
+        if not (reason := await self.reservations.admit_paths(MAP, paths)):
             self.disks.mapper.multipath[MAP] = [path.dev for path in paths]
         return reason
 
@@ -248,18 +248,18 @@ class Machine:
 
     async def lease(self, resource: ResourceId = LUN, mode: Mode = Mode.EX) -> Denied | None:
         world, reservations = self.world, self.reservations
-        if denied := await reservations.look([resource]):
+        if denied := await reservations.check_luns([resource]):
             return denied
         for last in (False, True):
-            ruling = judge([Claim(resource, mode)], self.me, map(world.witness().held, world.records.values()))
+            ruling = judge([Claim(resource, mode)], self.me, map(world.witness().with_liveness, world.records.values()))
             if not ruling.blocking:
                 break
-            denied = refusal(ruling.blocking)
+            denied = make_refusal(ruling.blocking)
             if last or (denied := await reservations.evict(denied, [resource], LONG_S)):
                 return denied
         for held in ruling.taken_over:
             del world.records[held.lease.resource, held.lease.holder.node]
-        promised = mode is Mode.EX and reservations.promised([resource])
+        promised = mode is Mode.EX and reservations.can_promise([resource])
         self.leases[resource] = world.hold(
             self.me, resource, Guarantee.RESERVATION if promised else Guarantee.NONE, mode
         )
@@ -267,7 +267,7 @@ class Machine:
 
     async def mount(self, resource: ResourceId = LUN, mode: Mode = Mode.EX) -> str:
         """Says why not, or ""."""
-        if denied := await self.lease(resource, mode) or await self.reservations.take([self.leases[resource]]):
+        if denied := await self.lease(resource, mode) or await self.reservations.join([self.leases[resource]]):
             return denied.reason
         self.uses[self.top] = self.uses.get(self.top, 0) + 1
         return ""
@@ -275,18 +275,18 @@ class Machine:
     async def umount(self, resource: ResourceId = LUN) -> None:
         self.uses[self.top] = max(0, self.uses.get(self.top, 0) - 1)
         others = [lease for each, lease in self.leases.items() if each != resource]
-        await self.reservations.give_up(self.leases[resource], others)
+        await self.reservations.leave(self.leases[resource], others)
         del self.leases[resource]
         self.world.records.pop((resource, self.name), None)
 
     async def round(self) -> None:
         """One look of the watch, and the tidying that it asks for."""
-        await asyncio.gather(*await self.watch.begin())
-        for resource in self.reservations.left_by_earlier_boots():
-            await self.reservations.end_earlier(resource.lun, nullcontext(), self.leases)
+        await asyncio.gather(*await self.watch.start_round())
+        for resource in self.reservations.luns_to_clean_up():
+            await self.reservations.clean_up(resource.lun, nullcontext(), self.leases)
         await asyncio.gather(*self.reservations._evictions.values())
 
     async def answered(self) -> None:
         """Wait until it has heard of every command that was given up."""
         commands = self.reservations.member(LUN.lun).ports._commands
-        await until(lambda: not any(commands.unanswered(str(path.dev)) for path in self.paths))
+        await until(lambda: not any(commands.is_in_flight(str(path.dev)) for path in self.paths))

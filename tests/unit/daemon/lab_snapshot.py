@@ -12,7 +12,7 @@ from lab_node import SECOND, B
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.replay_stage import ReplayStage
 from enforcer.daemon.requests.judge import NO_PODS
-from enforcer.daemon.usage.lent_flags import LentFlags
+from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag
 from tools.rig.disks import Does
 
@@ -31,7 +31,9 @@ class Snapshot:
         node.disks.first[Does.SETRO, SECOND] = lambda: self._set_flag(b"1")
         node.disks.first[Does.SETRW, SECOND] = lambda: self._set_flag(b"0")
         self._ro.write_text("0\n")
-        self.flags = LentFlags(node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
+        self.flags = TemporaryReadOnlyFlags(
+            node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs
+        )
         stage = PodStage(find, node.devices.catalogue, self.flags, node.disks)
         replays = ReplayStage(node.leases, self.flags, node.disks, self._replay)
         court.pods = replace(NO_PODS, recognise=stage.recognise, share=stage.share, replay=replays.judge)
@@ -56,7 +58,7 @@ class Snapshot:
 
     @property
     def mode(self):
-        held = self.node.leases.of(B)
+        held = self.node.leases.get(B)
         return held and held.lease.mode
 
     @property

@@ -106,7 +106,7 @@ def _start_without_kernel(where: Path, start: Callable[..., int], *arguments: ob
             yield gate
 
     prerequisites.require = lambda: None
-    signals.in_force, signals.Start = in_force, functools.partial(signals.Start, root=where / "root")
+    signals.open_gate, signals.StartOptions = in_force, functools.partial(signals.StartOptions, root=where / "root")
     if (where / "impatient").exists():
         signals.HUNG_S = 1
     return start(*arguments)

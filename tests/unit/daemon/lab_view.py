@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Stance, Use
+from enforcer.cluster.view import ClusterHealth, FencingEvent, Opinion, OpinionKind, Quorum, UseQuery
 from enforcer.util.errors import EnforcerError
 
-NO_OBJECTION = Opinion(Stance.NO_OBJECTION, "not managed")
+NO_OBJECTION = Opinion(OpinionKind.NO_OBJECTION, "not managed")
 
 
 @dataclass
@@ -16,27 +16,27 @@ class View:
     """Says what it is told to; the last word stands."""
 
     opinions: list[Opinion] = field(default_factory=lambda: [NO_OBJECTION])
-    told: tuple[Fencing, ...] | EnforcerError = ()
-    asked: list[Use] = field(default_factory=list)
+    told: tuple[FencingEvent, ...] | EnforcerError = ()
+    asked: list[UseQuery] = field(default_factory=list)
     name: str = "fake"
-    recent: tuple[Fencing, ...] = ()
+    recent: tuple[FencingEvent, ...] = ()
 
-    async def opinion(self, use: Use) -> Opinion:
+    async def opinion(self, use: UseQuery) -> Opinion:
         self.asked.append(use)
         return self.opinions.pop(0) if len(self.opinions) > 1 else self.opinions[0]
 
-    async def fencings(self) -> tuple[Fencing, ...]:
+    async def fencings(self) -> tuple[FencingEvent, ...]:
         if isinstance(self.told, EnforcerError):
             raise self.told
         return self.told
 
-    def recent_fencings(self) -> tuple[Fencing, ...]:
+    def recent_fencings(self) -> tuple[FencingEvent, ...]:
         return self.recent
 
     async def quorum(self) -> Quorum:
         return Quorum.HELD
 
-    async def health(self) -> Health:
-        return Health(Quorum.HELD, "")
+    async def health(self) -> ClusterHealth:
+        return ClusterHealth(Quorum.HELD, "")
 
     async def close(self) -> None: ...

@@ -9,40 +9,40 @@ import pytest
 
 from enforcer.health import peers, standby
 from enforcer.model import node_state
-from enforcer.model.node_state import Guard, LunGuard, NodeState
-from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.node_state import GuardLevel, LunGuard, NodeState
+from enforcer.model.obstacles import Obstacle, ObstacleCause
 
 LUNS = [f"wwn-0x{number:032x}" for number in range(300)]
-GUARDS = dict.fromkeys(LUNS, LunGuard(Guard.ENFORCE))
+GUARDS = dict.fromkeys(LUNS, LunGuard(GuardLevel.ENFORCE))
 
 
 def published(holders):
     obstacles = (
-        Obstacle(lun, holder, Cause.POLICY, "why " * 30, "remedy " * 20, "/srv")
+        Obstacle(lun, holder, ObstacleCause.POLICY, "why " * 30, "remedy " * 20, "/srv")
         for lun, holder in zip(LUNS, holders, strict=False)
     )
-    chosen = standby.to_publish({"obstacles": [each._asdict() for each in obstacles]}, ())
+    chosen = standby.obstacles_to_publish({"obstacles": [each._asdict() for each in obstacles]}, ())
     return node_state.write(NodeState("boot", guards=GUARDS, obstacles=chosen), LUNS)
 
 
-def test_a_small_store_keeps_the_words_of_a_single_obstacle():
+def test_a_small_store_keeps_the_message_of_a_single_obstacle():
     (kept,) = node_state.read(node_state.shortened(published(["one"]), LUNS), LUNS).obstacles
     assert kept.why and kept.remedy
 
 
 @pytest.mark.parametrize("is_small", [False, True])
-def test_with_hundreds_of_obstacles_each_holder_still_hears_of_one_and_the_guards_stay(is_small):
+def test_with_hundreds_of_obstacles_each_holder_still_learns_of_one_and_the_guards_stay(is_small):
     text = published(["one"] * 298 + ["two", "three"])
     state = node_state.read(node_state.shortened(text, LUNS) if is_small else text, LUNS)
     assert state.guards == GUARDS and len(text) < 6000
-    (found,) = standby.of_holder([("spare", [x for x in state.obstacles if x.holder == "three"])], {}, [])
+    (found,) = standby.holder_findings([("spare", [x for x in state.obstacles if x.holder == "three"])], {}, [])
     assert f"spare could not take over {LUNS[-1]}" in found.message
     assert found.remedy == ("for the remedy, on spare: enforcer status" if is_small else "remedy " * 20)
 
 
 def test_an_obstacle_of_a_later_version_is_still_a_warning():
     text = published(["one"]).replace('"policy"', '"later"').replace('"/srv"', '"/srv",7')
-    (found,) = standby.of_holder([("spare", node_state.read(text, LUNS).obstacles)], {}, [])
+    (found,) = standby.holder_findings([("spare", node_state.read(text, LUNS).obstacles)], {}, [])
     assert found.code == "standby-not-ready"
 
 
@@ -51,8 +51,10 @@ def test_an_obstacle_of_a_later_version_is_still_a_warning():
     [(14.9, "peer-shut-down"), (-1, "peer-shut-down"), (15.1, "peer-silent"), (-600, "peer-silent")],
 )
 def test_a_clean_shutdown_is_information_for_15_minutes_even_by_a_clock_that_is_ahead(minutes_ago, code):
-    me = peers.Peer("one", True, luns=frozenset(LUNS), state=NodeState("a", guards=GUARDS))
+    me = peers.PeerNode("one", True, luns=frozenset(LUNS), state=NodeState("a", guards=GUARDS))
     state = NodeState("b", guards=GUARDS, shutdown_s=int(time.time() - 60 * minutes_ago))
-    gone = peers.Peer("two", False, luns=frozenset(LUNS), state=node_state.read(node_state.write(state, LUNS), LUNS))
-    (found,) = peers.around(me, [gone])
+    gone = peers.PeerNode(
+        "two", False, luns=frozenset(LUNS), state=node_state.read(node_state.write(state, LUNS), LUNS)
+    )
+    (found,) = peers.findings_for_node(me, [gone])
     assert (found.code, "retire" in found.remedy) == (code, code == "peer-silent")

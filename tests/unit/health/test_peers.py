@@ -15,13 +15,13 @@ from enforcer.model import node_state
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import CODES
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.model.node_state import Gate, Guard, NodeState, Summary, guards_of
+from enforcer.model.node_state import FindingSummary, GateState, GuardLevel, NodeState, summarize_guards
 
 
 def found(*records, at=0):
-    nodes = peers.peers_of(records)
+    nodes = peers.peers_from_records(records)
     me = nodes.pop(at)
-    return [(each.code, each.subject, each.disks) for each in peers.around(me, nodes)]
+    return [(each.code, each.subject, each.disks) for each in peers.findings_for_node(me, nodes)]
 
 
 @pytest.mark.parametrize(
@@ -31,8 +31,8 @@ def found(*records, at=0):
         (record("two", GUARDED | {"wwn-b": "o", "wwn-b/p1": "o"}, policy="q"), ("wwn-b",)),
         (record("two", GUARDED | {"wwn-b": "o"}), ("wwn-b",)),  # one rule may fit other disks there
         (record("two", GUARDED | {"wwn-b": "o"}, system=["wwn-b"]), ("wwn-b",)),
-        (record("two", GUARDED, gate=Gate.OFF), ("wwn-a", "wwn-b")),
-        (record("two", GUARDED, gate=Gate.OFF, live=False), ("wwn-a", "wwn-b")),
+        (record("two", GUARDED, gate=GateState.OFF), ("wwn-a", "wwn-b")),
+        (record("two", GUARDED, gate=GateState.OFF, live=False), ("wwn-a", "wwn-b")),
     ],
     ids=["audit", "off", "off by the same policy", "its system disk", "detached", "detached and silent"],
 )
@@ -40,14 +40,16 @@ def test_both_nodes_name_the_peer_and_the_disk(peer, disks):
     records = (record("one", GUARDED), peer)
     assert found(*records) == [("peer-unguarded", "two", disks)]
     assert found(*records, at=1) == [("unguarded-here", "two", disks)]
-    assert [(x.subject, x.disks) for x in peers.among(peers.peers_of(records))] == [("two", disks)]
+    assert [(x.subject, x.disks) for x in peers.findings_for_cluster(peers.peers_from_records(records))] == [
+        ("two", disks)
+    ]
 
 
 def settled(mine, theirs, policy):
     """The records of two nodes, after each has heard which parts the other lists."""
-    asked = [*map(str, peers.listed_by([record("one", mine), record("two", theirs)]))]
+    asked = [*map(str, peers.listed_resources([record("one", mine), record("two", theirs)]))]
     records = (record("one", mine, asked=asked), record("two", theirs, asked=asked, policy=policy))
-    assert sorted(map(str, peers.listed_by(records))) == sorted(asked), "an answer is no new question"
+    assert sorted(map(str, peers.listed_resources(records))) == sorted(asked), "an answer is no new question"
     return records
 
 
@@ -73,7 +75,11 @@ def test_both_nodes_name_a_part_that_only_one_of_them_guards(whole, policy):
 )
 def test_nodes_that_agree_have_no_finding(mine, theirs, policy):
     records = settled(mine, theirs, policy)
-    assert not found(*records) and not found(*records, at=1) and not [*peers.among(peers.peers_of(records))]
+    assert (
+        not found(*records)
+        and not found(*records, at=1)
+        and not [*peers.findings_for_cluster(peers.peers_from_records(records))]
+    )
 
 
 @pytest.mark.parametrize(
@@ -83,8 +89,8 @@ def test_nodes_that_agree_have_no_finding(mine, theirs, policy):
         ([record("two", GUARDED, boot="later")], "peer-unknown"),
         ([record("two", GUARDED, live=False), NodeRecord(Holder("two", "later", "s"), "", (), True)], "peer-unknown"),
         ([NodeRecord(Holder("two", "first", "s"), "", (), True)], "peer-unknown"),
-        ([record("two", GUARDED, gate=Gate.UNPINNED)], "peer-unknown"),
-        ([record("two", {"wwn-c": "e"}, gate=Gate.OFF)], "peer-unknown"),
+        ([record("two", GUARDED, gate=GateState.UNPINNED)], "peer-unknown"),
+        ([record("two", {"wwn-c": "e"}, gate=GateState.OFF)], "peer-unknown"),
         ([record("two", GUARDED, live=False)], "peer-silent"),
     ],
     ids=["older", "kept through a reboot", "two boots", "only a keeper", "unpinned", "detached", "silent"],
@@ -111,7 +117,7 @@ def test_more_parts_than_a_state_lists_still_show_a_peer_that_differs():
 
 def test_one_policy_excuses_no_detached_node_and_no_list_of_parts_is_a_difference():
     volume = {"wwn-a": "o", "wwn-a/lv-0": "e"}
-    detached = record("two", volume, gate=Gate.OFF)
+    detached = record("two", volume, gate=GateState.OFF)
     assert found(record("one", volume), detached) == [("peer-unguarded", "two", ("wwn-a/lv-0",))]
     many = volume | {f"wwn-a/lv-{number}": "e" for number in range(500)}
     for mine in (volume, {"wwn-a": "o"}):
@@ -121,7 +127,7 @@ def test_one_policy_excuses_no_detached_node_and_no_list_of_parts_is_a_differenc
 
 def test_the_state_of_a_node_with_many_luns_and_findings_stays_small():
     luns = {f"wwn-0x{number:032x}": "eo"[number > 2900] for number in range(3000)}
-    findings = tuple(Summary(code, x.severity, 99, False, "s" * 200) for code, x in CODES.items() if x.published)
+    findings = tuple(FindingSummary(code, x.severity, 99, False, "s" * 200) for code, x in CODES.items() if x.published)
     assert len(node_state.write(state_of(luns, findings=findings[:20]), luns)) <= node_state.SMALL_BYTES
 
 
@@ -134,12 +140,14 @@ JSON = st.recursive(
 )
 
 
-@given(st.dictionaries(RESOURCES, st.sampled_from([Guard.OFF, Guard.AUDIT, Guard.ENFORCE])), st.sets(NAMES))
+@given(
+    st.dictionaries(RESOURCES, st.sampled_from([GuardLevel.OFF, GuardLevel.AUDIT, GuardLevel.ENFORCE])), st.sets(NAMES)
+)
 def test_a_state_is_read_as_it_was_written(guards, names):
-    state = NodeState("boot", ttl_s=30.0, guards=guards_of(guards.items()))
+    state = NodeState("boot", ttl_s=30.0, guards=summarize_guards(guards.items()))
     text = node_state.write(state, names)
     assert text.isascii() and text.isprintable() and node_state.read(text, names) == state
-    assert all(state.guards[resource.lun].of(resource.path) is guard for resource, guard in guards.items())
+    assert all(state.guards[resource.lun].level_of(resource.path) is guard for resource, guard in guards.items())
 
 
 @given(st.sampled_from(["boot", "gate", "mode", "ttl", "luns", "more", "same", "findings", "later"]), JSON)

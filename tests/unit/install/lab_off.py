@@ -11,7 +11,7 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.install.pair.services import run_command
-from enforcer.install.switching import Switch
+from enforcer.install.switching import GateSwitch
 from enforcer.node import files
 from tools.rig import many_luns
 from tools.rig.disks import Disks
@@ -49,7 +49,7 @@ def off_and_on(where: Path) -> dict[str, object]:
     generator.chmod(0o755)
     places = {"bpffs": where / "no-pins", "log_dir": where / "audit", "state_dir": where / "state"}
     chosen = settings.parse("[paths]\n" + "".join(f'{key} = "{path}"\n' for key, path in places.items()))
-    switch = Switch(chosen, Disks(root), run_command)
+    switch = GateSwitch(chosen, Disks(root), run_command)
     files.write_promises(RUN, (files.Promise("8:0", "sd", (many_luns.name(0),), ("sd",)),))
     run_command(("systemctl", "start", "enforcerd"))
 

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.boot.fstab import tables
-from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.links import LinkResolver
 from enforcer.boot.generator import generator
 from enforcer.cli.doctor import node_checks
 from enforcer.install import layout, package
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.linux.processes.trusted_programs import PREPARED_FOR
 
 WORDS = st.sampled_from([b"/dev/a", b"/srv", b"/", b"LABEL=", b"\\012", b"\\", b"..", b"\n", b"#", b"\0", b"\xff"])
@@ -57,7 +57,7 @@ def test_all_that_the_automount_of_a_disk_starts_has_no_start_limit(tmp_path: Pa
 
 
 @pytest.mark.parametrize("is_held", [True, False])
-def test_the_hold_is_told_the_devices_of_the_lines_that_start_the_system(tmp_path: Path, is_held: bool) -> None:
+def test_the_hold_is_given_the_devices_of_the_lines_that_start_the_system(tmp_path: Path, is_held: bool) -> None:
     if is_held:
         (tmp_path / "udev").mkdir()
         (tmp_path / "udev/enforcer-hold.conf").touch()
@@ -82,14 +82,14 @@ def test_under_the_hold_a_held_device_and_the_services_wait_for_the_daemon_unles
 def doctor(root: Path, fstab: str) -> list[tuple[bool, str]]:
     (root / "etc").mkdir(exist_ok=True)
     (root / "etc/fstab").write_text(fstab)
-    return [(check.ok, check.sentence) for check in node_checks.fstab(root)]
+    return [(check.ok, check.sentence) for check in node_checks.check_fstab(root)]
 
 
 def test_doctor_names_the_lines_that_wait_and_misses_the_generator(tmp_path: Path) -> None:
     fstab = "/dev/a / ext4 defaults\n/dev/b /srv/db ext4 x-enforcer\n"
     assert doctor(tmp_path, "/dev/a / ext4 defaults # x-enforcer\n") == []
     assert doctor(tmp_path, fstab) == [(False, f"{layout.GENERATOR} is missing")]
-    Root(tmp_path).put(layout.shipped(Path("/usr")))
+    InstallRoot(tmp_path).put(layout.shipped(Path("/usr")))
     assert doctor(tmp_path, fstab) == [(True, "these lines wait for the gate: 2")]
 
 
@@ -122,18 +122,18 @@ def test_nothing_that_the_daemon_may_follow_is_ordered_after_it(tmp_path, fstab,
     assert [each.name for each in tmp_path.glob("*.device.d")] == ["dev-a.device.d"]
 
 
-def test_links_in_a_mount_point_are_followed_up_to_an_automount_which_is_never_looked_at(tmp_path):
+def test_links_in_a_mount_point_are_followed_up_to_an_automount_which_is_never_accessed(tmp_path):
     mounts = tmp_path / "proc/self/mountinfo"
     mounts.parent.mkdir(parents=True)
     (tmp_path / "srv").symlink_to("auto")
     (tmp_path / "auto").symlink_to("/looked-at")
     mounts.write_text("2 1 0:9 / /auto rw shared:1 - autofs systemd-1 rw\n")
-    assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/auto/db"
+    assert LinkResolver(tmp_path, enters_mounts=True).resolve("/srv/db") == "/auto/db"
     mounts.write_text(mounts.read_text() + "3 2 8:0 / /auto rw - ext4 /dev/sda rw\n")
-    assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/looked-at/db"
+    assert LinkResolver(tmp_path, enters_mounts=True).resolve("/srv/db") == "/looked-at/db"
 
 
 @pytest.mark.parametrize("text", ["a /dev/a /k _ {}", "a /dev/a /k_ {}", "a_/dev/a_/k_{}", "a /dev/a /k {}_# note"])
 def test_a_line_of_crypttab_keeps_its_option_and_its_key_beside_a_no_break_space(text):
     (line,) = tables.parse_crypttab(text.replace("_", "\xa0").format("luks,x-enforcer").encode())
-    assert line.ours and line.fields[:3] == ("a", "/dev/a", "/k")
+    assert line.asks_for_gate and line.fields[:3] == ("a", "/dev/a", "/k")

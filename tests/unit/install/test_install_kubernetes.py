@@ -25,7 +25,7 @@ from enforcer.cli.setup import kubernetes, starting
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.linux.files import atomic_file
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.node.named import Named, write_named
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.policy import parse
 from enforcer.policy.editing import generate
 from enforcer.policy.editing.generated import PolicyFile
@@ -91,7 +91,7 @@ def test_it_moves_a_node_out_of_another_cluster_once_that_has_no_lease(node: Joi
     paths = "".join(f'{name} = "{node.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
     node.settings.write_text(text := node.settings.read_text() + paths)
     membership.remember(settings.parse(f'{text}[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]\n'))
-    write_named(node.root / "run_dir", (Named("job", token=7),))
+    write_named(node.root / "run_dir", (NamedLeaseEntry("job", token=7),))
     assert "holds leases" in refusal(node)
     write_named(node.root / "run_dir", ())
     assert "the gate is detached" in refusal(node)
@@ -232,7 +232,7 @@ def test_an_embedded_token_is_copied_with_a_warning_and_a_token_file_is_used_whe
     assert (copy.read_text(), copy.stat().st_mode & 0o777) == ("SECRET", 0o600)
 
 
-def test_settings_with_another_kind_of_credential_are_in_the_way(node: JoinedNode) -> None:
+def test_settings_with_another_kind_of_credential_block_the_install(node: JoinedNode) -> None:
     node.set_up()
     node.prove_by({"token": "SECRET"})
     assert "remove cert and key from [store]" in refusal(node)
@@ -260,7 +260,7 @@ def test_only_a_nodes_identity_will_do(node: JoinedNode, user: str, group: str, 
         ("[store", "enforcer.toml:4"),
     ],
 )
-def test_settings_that_are_in_the_way_are_named(node: JoinedNode, text: str, said: str) -> None:
+def test_blocking_settings_are_named(node: JoinedNode, text: str, said: str) -> None:
     node.settings.write_text(f"{node.settings.read_text()}{text}\n")
     assert said in refusal(node)
 
@@ -271,7 +271,7 @@ def test_it_completes_a_file_that_only_names_the_store(node: JoinedNode) -> None
     assert (node.chosen().store.endpoints, node.chosen().store.ttl_s) == ((SERVER,), 40)
 
 
-def test_a_mistake_in_the_policy_stops_it(node: JoinedNode) -> None:
+def test_an_error_in_the_policy_stops_it(node: JoinedNode) -> None:
     node.put("etc/enforcer/policy.d/10-site.toml", "[[rule]]\n")
     assert "10-site.toml:1" in refusal(node)
 
@@ -306,7 +306,7 @@ def test_with_audit_it_refuses_nothing_and_a_promotion_leads_to_the_usual_policy
         assert "enforcer policy promote --all" in again
         assert policy()[0] == (rule,)
     assert enforcer("policy", "promote", "kubernetes", "--dir", node.rules).code == Exit.OK
-    (ended := PolicyFile(str(file), file.read_bytes())).end_defaults()
+    (ended := PolicyFile(str(file), file.read_bytes())).replace_defaults()
     file.write_bytes(ended.content())
     assert policy() == usual and "promote" not in node.set_up()
 
@@ -317,7 +317,7 @@ def test_a_node_joins_a_trial_only_if_all_live_nodes_are_in_it(node: JoinedNode,
     records = [NodeRecord(Holder(f"n{at}", "boot", ""), digest, (), True) for at, digest in enumerate(digests)]
     node.more["ask_nodes"] = lambda _: records
     before = node.files()
-    assert kubernetes.joins_trial(None, kubernetes.Node(node.root, **node.more)) == (mode == "audit")
+    assert kubernetes.joins_trial(None, kubernetes.KubernetesSetupHost(node.root, **node.more)) == (mode == "audit")
     assert node.files() == before
     assert ("the live nodes only record" in node.set_up()) == (mode == "audit")
     assert [rule.mode for rule in parse.load([node.rules]).rules] == [mode]
@@ -343,7 +343,7 @@ def test_with_audit_a_network_disk_of_the_node_itself_gets_only_a_note(tmp_path:
     assert "note   sdc1 holds /var/lib/etcd" in node.set_up("--audit")
 
 
-def test_a_write_that_fails_takes_the_others_back(node: JoinedNode, monkeypatch) -> None:
+def test_a_write_that_fails_undoes_the_others(node: JoinedNode, monkeypatch) -> None:
     def write(path: Path, *rest, real=atomic_file.write, **more) -> None:
         if path.parent == node.rules:
             raise OSError(28, "full")
@@ -356,7 +356,7 @@ def test_a_write_that_fails_takes_the_others_back(node: JoinedNode, monkeypatch)
     assert node.files() == before
 
 
-@pytest.mark.parametrize("place", kubelet.PLACES)
+@pytest.mark.parametrize("place", kubelet.KUBECONFIG_PATHS)
 def test_the_kubeconfig_is_found_in_each_usual_place(node: JoinedNode, place: str) -> None:
     text = node.kubeconfig.read_text()
     node.kubeconfig.unlink()
@@ -365,9 +365,9 @@ def test_the_kubeconfig_is_found_in_each_usual_place(node: JoinedNode, place: st
 
 
 @pytest.mark.parametrize("words", [("--kubeconfig=own",), ("--kubeconfig", "own", "--bootstrap-kubeconfig=b")])
-def test_the_running_kubelet_tells_its_kubeconfig_and_its_unit(node: JoinedNode, words: tuple[str, ...]) -> None:
+def test_the_running_kubelet_reveals_its_kubeconfig_and_its_unit(node: JoinedNode, words: tuple[str, ...]) -> None:
     own = node.put("own", node.kubeconfig.read_text())
-    node.put(kubelet.PLACES[1], "")
+    node.put(kubelet.KUBECONFIG_PATHS[1], "")
     assert "choose one with --kubeconfig" in refusal(node)
     start_kubelet(node, *words, unit="site-kubelet")
     assert f"read   {own}\n" in node.set_up()
@@ -390,7 +390,7 @@ def test_the_daemons_are_restarted_only_while_they_do_not_run_with_these_files(n
     assert "node-1 has joined" in node.set_up() and ran[-3:] == ["daemon-reload", "restart", "enable"]
     assert "\nran " not in node.set_up()
     running["store"]["joining"] = "it waits"
-    monkeypatch.setattr(kubernetes, "JOIN_S", 0)
+    monkeypatch.setattr(kubernetes, "JOIN_TIMEOUT_S", 0)
     assert "has not joined" in refusal(node)
 
 

@@ -13,7 +13,7 @@ from lab_day import enforcer
 from enforcer import settings
 from enforcer.cli.doctor import node_checks, sanlock_checks
 from enforcer.cli.setup import pair
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.install.pair import disk, links
 from enforcer.stores.sanlock import initialise
 
@@ -43,7 +43,7 @@ def link(root, device, *names):
 )
 def test_the_set_up_writes_the_link_with_the_wwn_and_any_other_gets_a_warning(tmp_path, typed, own):
     link(tmp_path, "x", typed, BY_ID + own)
-    assert disk.lasting_name(typed, SimpleNamespace(name="x"), tmp_path) == BY_ID + own
+    assert disk.persistent_name(typed, SimpleNamespace(name="x"), tmp_path) == BY_ID + own
     assert own in links.warnings(typed, tmp_path)[0][1] and not links.warnings(BY_ID + own, tmp_path)
 
 
@@ -54,15 +54,15 @@ def test_without_a_wwn_a_serial_number_will_do_but_no_label(tmp_path):
 
 def test_init_on_one_path_advises_the_link_of_its_map(tmp_path, monkeypatch):
     link(tmp_path, "dm-0", BY_ID + "dm-uuid-mpath-36a", "/sys/class/block/sdx/holders/dm-0")
-    monkeypatch.setattr(links, "own_link", partial(links.own_link, root=tmp_path))
-    monkeypatch.setattr(initialise, "make", AsyncMock())
+    monkeypatch.setattr(links, "wwn_link", partial(links.wwn_link, root=tmp_path))
+    monkeypatch.setattr(initialise, "initialise_area", AsyncMock())
     assert f'device = "{BY_ID}dm-uuid-mpath-36a"' in enforcer("sanlock", "init", "/dev/sdx").out
 
 
 def test_doctor_warns_of_a_label(tmp_path, monkeypatch):
-    monkeypatch.setattr(sanlock_checks, "of_node", lambda *_: ())
+    monkeypatch.setattr(sanlock_checks, "node_warnings", lambda *_: ())
     (file := tmp_path / "enforcer.toml").write_text(STORE.format(LABEL))
-    (found,) = (each for each in node_checks.check(file, Client(tmp_path / "none")) if "a copy" in each.sentence)
+    (found,) = (each for each in node_checks.check(file, ControlClient(tmp_path / "none")) if "a copy" in each.sentence)
     assert found.ok and found.remedy
 
 

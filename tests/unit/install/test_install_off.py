@@ -19,12 +19,12 @@ from enforcer.cli.arguments import parser
 from enforcer.cli.commands.switch import switch
 from enforcer.frontend.output import Output
 from enforcer.keeper import watchdog_hold
-from enforcer.keeper.gate_report import GateReport
+from enforcer.keeper.gate_report import MissingGateReporter
 from enforcer.kernel import program
 from enforcer.linux.files import atomic_file
 from enforcer.linux.switch import is_off
 from enforcer.node import files, no_gate
-from enforcer.node.named import Named, write_named
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.util.errors import EnforcerError
 from tools.rig import many_luns
 from tools.rig.disks import Disks
@@ -108,31 +108,31 @@ def test_a_promised_use_that_begins_before_the_daemon_has_ended_brings_the_daemo
 
 
 def test_off_refuses_while_a_command_runs_under_a_promise(node):
-    write_named(node.run, (Named("backup", 1, group=str(node.root), promised=True),))
+    write_named(node.run, (NamedLeaseEntry("backup", 1, group=str(node.root), promised=True),))
     assert "lease backup" in node.is_refused("off", "--yes")
 
 
 def test_off_advises_a_boot_for_a_disk_that_is_cut_already(node):
-    files.write_beat(node.run, files.Beat(0, 1, cut=("sd1",)))
+    files.write_heartbeat(node.run, files.RevokerHeartbeat(0, 1, cut=("sd1",)))
     assert "cut off sd1. To use that, boot with enforcer=off" in node.type("off", "--yes")
 
 
-def test_the_watchdog_counts_a_missing_gate_as_a_use_unless_off_has_looked(node, monkeypatch):
+def test_the_watchdog_counts_a_missing_gate_as_a_use_unless_off_has_checked(node, monkeypatch):
     monkeypatch.setattr(watchdog_hold, "open_pinned", lambda _: "tables")
     node.machine.write("pins/maps/guard", "")
-    sight = watchdog_hold.Sight(node.pins, node.run)
+    sight = watchdog_hold.UseProbe(node.pins, node.run)
     assert sight.tables()
     for words in (("off", "--yes"), ("on",)):
         node.type(*words)
         assert not sight.in_use()
-    no_gate.forget(node.run)  # a daemon has loaded the gate, and a detach has followed
+    no_gate.clear_flags(node.run)  # a daemon has loaded the gate, and a detach has followed
     assert sight.in_use()
 
 
 def test_the_keeper_publishes_a_missing_gate_until_that_succeeds_and_again_after_each_outage(node):
     chosen = settings.load(node.config)
     answers = ["", "", "no answer"]
-    report = GateReport(
+    report = MissingGateReporter(
         replace(chosen, store=replace(chosen.store, kind=settings.StoreKind.ETCD)), lambda _: answers.pop()
     )
 
@@ -140,7 +140,7 @@ def test_the_keeper_publishes_a_missing_gate_until_that_succeeds_and_again_after
         files.write_deadline(node.run, session * 10**15, cut_s=0, watchdog_s=0)
         before = len(answers)
         for second in seconds:
-            report.turn(second * 10**9, has_gate=has_gate)
+            report.tick(second * 10**9, has_gate=has_gate)
         return before - len(answers)
 
     assert tries([1]) == tries([2], has_gate=True) == tries([3], session=False) == 0
@@ -165,7 +165,7 @@ def test_the_work_of_a_boot_without_the_gate_is_linear_in_the_lines_of_fstab(tmp
     assert most - more < 1.02 * (more - few)
 
 
-def test_off_keeps_the_gate_if_no_line_is_barred_and_names_another_way_out(node, monkeypatch):
+def test_off_keeps_the_gate_if_no_line_is_barred_and_names_another_remedy(node, monkeypatch):
     monkeypatch.setattr(generator, "generate", lambda *_: ())
     assert "enforcerd --detach" in node.is_refused("off", "--yes")
 

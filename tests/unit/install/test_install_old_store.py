@@ -9,7 +9,7 @@ import pytest
 from enforcer import settings
 from enforcer.install import old_store
 from enforcer.model.disks.resource import DevNum
-from enforcer.settings.sections import Change, Identity
+from enforcer.settings.sections import ClusterChange, StoreIdentity
 from enforcer.storage import mounts
 from tools.rig import many_luns
 
@@ -23,13 +23,13 @@ def test_a_new_path_to_the_same_lock_lun_is_no_move(tmp_path, monkeypatch, devic
         machine.lun(name, DevNum(8, 16 * number), many_luns.name(1 + number // 2), wire=f"host{number}")
     machine.dm(0, "locks", f"mpath-3{many_luns.name(1).removeprefix('wwn-0x')}", "sda", "sdb")
     numbers = {f"/dev/{name}".encode(): [machine.number(name)] for name in machine.dirs}
-    monkeypatch.setattr(mounts, "node", lambda _, path: numbers.get(path, []))
-    monkeypatch.setattr(old_store.OldStore, "_read", lambda *_: asyncio.sleep(0, old_store._Stored()))
+    monkeypatch.setattr(mounts, "device_at", lambda _, path: numbers.get(path, []))
+    monkeypatch.setattr(old_store.OldStore, "_read", lambda *_: asyncio.sleep(0, old_store._OldStoreContents()))
     paths = f'paths = {{ run_dir = "{tmp_path}/run", state_dir = "{tmp_path}/state" }}\n'
     before, written = (
         settings.parse(f'{paths}store = {{ kind = "sanlock", host_id = 1, device = "/dev/{x}", cluster = "{y}" }}')
         for x, y in (("sda", "a"), (device, cluster))
     )
-    before = replace(before, change=Change(Identity.of(written.store), Identity.of(before.store)))
+    before = replace(before, change=ClusterChange(StoreIdentity.of(written.store), StoreIdentity.of(before.store)))
     notes = asyncio.run(old_store.OldStore(before, written, tmp_path).leave(force=False))
     assert any("old cluster was not notified" in note for note in notes) is moves

@@ -12,11 +12,11 @@ from lab_machine import A, C, three_luns
 
 from enforcer import settings
 from enforcer.install.pair import disk, settings_file
-from enforcer.install.pair.services import Services, run_command
+from enforcer.install.pair.services import PairServices, run_command
 from enforcer.util.errors import BadConfiguration, Exit, UsageError
 from tools.rig.machine import Machine
 
-WANTED = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
+WANTED = settings_file.pair_values("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, said: s
 def devices(tmp_path: Path) -> dict:
     machine = three_luns(Machine(tmp_path))
     machine.dm(0, "mpatha", "mpath-36" + "a" * 31, "sda", "sdb")
-    return {device.name: device for device in machine.ids().all()}
+    return {device.name: device for device in machine.ids().resolve_all()}
 
 
 @pytest.mark.parametrize(
@@ -63,13 +63,13 @@ def test_a_name_of_the_kernel_is_replaced_by_one_that_outlasts_a_reboot(devices:
     (links := tmp_path / "dev/disk/by-id").mkdir(parents=True)
     for link in ("scsi-3c", C):
         (links / link).symlink_to("../../sdc")
-    assert disk.lasting_name("/dev/sdc", devices["sdc"], tmp_path) == f"/dev/disk/by-id/{C}"
-    assert disk.lasting_name("/dev/mapper/mpatha", devices["dm-0"], tmp_path) == "/dev/mapper/mpatha"
+    assert disk.persistent_name("/dev/sdc", devices["sdc"], tmp_path) == f"/dev/disk/by-id/{C}"
+    assert disk.persistent_name("/dev/mapper/mpatha", devices["dm-0"], tmp_path) == "/dev/mapper/mpatha"
     with pytest.raises(UsageError, match="another disk after a reboot"):
-        disk.lasting_name("/dev/sdd", devices["sdd"], tmp_path)
+        disk.persistent_name("/dev/sdd", devices["sdd"], tmp_path)
 
 
-def edited(file: Path) -> settings_file.Edit:
+def edited(file: Path) -> settings_file.FileEdit:
     return settings_file.edit(file, settings.load(file), WANTED)
 
 
@@ -125,7 +125,7 @@ def test_the_check_warns_if_wdmd_would_take_softdog(tmp_path: Path, files: dict[
         file = (tmp_path / "sys/class/watchdog" / name).resolve()
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"{text}\n")
-    warning = Services(lambda _: (0, "loaded\n" * 6), tmp_path).check()
+    warning = PairServices(lambda _: (0, "loaded\n" * 6), tmp_path).check()
     assert said in warning and bool(warning) == bool(said)
 
 
@@ -134,4 +134,4 @@ def test_a_multipath_map_gets_the_name_that_none_of_its_paths_has(devices: dict,
     (links := tmp_path / "dev/disk/by-id").mkdir(parents=True)
     for link in ("dm-name-mpatha", "dm-uuid-mpath-36a", A):
         (links / link).symlink_to("../../dm-0")
-    assert disk.lasting_name(typed, devices["dm-0"], tmp_path) == "/dev/disk/by-id/dm-uuid-mpath-36a"
+    assert disk.persistent_name(typed, devices["dm-0"], tmp_path) == "/dev/disk/by-id/dm-uuid-mpath-36a"

@@ -78,7 +78,7 @@ def test_the_installed_listing_only_gains_the_lines() -> None:
 def test_a_file_of_written_defaults_becomes_that_of_a_pair_and_keeps_its_line_ends(tmp_path: Path) -> None:
     text = re.sub(r"(?m)^# (?!oradata)(\w+ = )", r"\1", settings.listing())
     (file := tmp_path / "enforcer.toml").write_text(BOM + text, newline="\r\n")
-    wanted = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
+    wanted = settings_file.pair_values("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
     settings_file.edit(file, settings.load(file), wanted).write()
     assert settings.load(file).lost.reservation == ("wwn-0x5*",)
     written = file.read_bytes().decode()
@@ -105,7 +105,7 @@ def test_only_what_changes_is_listed() -> None:
         ("[[store]]", ':1: "store" must'),
     ],
 )
-def test_a_mistake_in_the_way_is_named_with_its_line(text: str, said: str) -> None:
+def test_a_blocking_error_is_named_with_its_line(text: str, said: str) -> None:
     with pytest.raises(BadConfiguration, match=f"enforcer.toml{said}"):
         edited(text)
 
@@ -124,7 +124,7 @@ def test_a_value_that_is_no_utf_8_is_refused() -> None:
 
 
 @pytest.mark.parametrize("in_venv", [True, False])
-def test_without_tomlkit_the_error_tells_how_to_get_it(monkeypatch: pytest.MonkeyPatch, in_venv: bool) -> None:
+def test_without_tomlkit_the_error_says_how_to_get_it(monkeypatch: pytest.MonkeyPatch, in_venv: bool) -> None:
     monkeypatch.setitem(sys.modules, "tomlkit", None)
     monkeypatch.setattr(sys, "base_prefix", "/another" if in_venv else sys.prefix)
     monkeypatch.setattr(distribution, "read", lambda: distribution.Distribution(("debian",)))
@@ -186,4 +186,4 @@ def test_the_edited_text_is_the_old_data_plus_the_change(text: str, new: setting
     for section, table in data(text).items():
         assert [key for key in data(after)[section] if key in table] == list(table)
     assert re.findall(r"# \w+ \d+", after) == re.findall(r"# \w+ \d+", text)
-    assert settings_file.with_values(FILE, after, new) == settings_file.Edit(FILE, after, ())
+    assert settings_file.with_values(FILE, after, new) == settings_file.FileEdit(FILE, after, ())

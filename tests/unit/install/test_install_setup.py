@@ -13,9 +13,9 @@ import pytest
 from lab_day import ROOT, enforcer
 
 from enforcer.cli.doctor import node_checks
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.install import layout
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.util.errors import Exit
 
 START = "/usr/lib/enforcer/start"
@@ -24,7 +24,7 @@ START = "/usr/lib/enforcer/start"
 @pytest.fixture
 def nothing_written(monkeypatch: pytest.MonkeyPatch) -> None:
     """For a setup that is meant for this very machine."""
-    monkeypatch.setattr(Root, "put", lambda *_: pytest.fail("it has begun to write"))
+    monkeypatch.setattr(InstallRoot, "put", lambda *_: pytest.fail("it has begun to write"))
 
 
 def test_the_root_directory_by_name_is_checked_like_the_node(nothing_written, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,7 +93,7 @@ def test_doctor_sees_a_log_that_is_mounted_after_the_daemon_has_started(
         if there:
             (tmp_path / name).touch()
     (file := tmp_path / "enforcer.toml").write_text(f'[paths]\nlog_dir = "/proc/log"\npolicy_dirs = ["{tmp_path}/p"]\n')
-    found = [each for each in node_checks.check(file, Client(tmp_path / "none")) if each.name == "start order"]
+    found = [each for each in node_checks.check(file, ControlClient(tmp_path / "none")) if each.name == "start order"]
     assert [(each.ok, "/proc/log" in each.sentence) for each in found] == [(False, True)] * wrong
 
 
@@ -106,5 +106,7 @@ def test_doctor_sees_a_log_that_is_mounted_after_the_daemon_has_started(
 )
 def test_doctor_names_a_store_that_is_not_there(tmp_path: Path, store: str, told: str) -> None:
     (file := tmp_path / "enforcer.toml").write_text(f"[store]\n{store.format(tmp_path)}\n")
-    (found,) = (each for each in node_checks.check(file, Client(tmp_path / "none")) if each.name == "lease store")
+    (found,) = (
+        each for each in node_checks.check(file, ControlClient(tmp_path / "none")) if each.name == "lease store"
+    )
     assert (found.ok, found.sentence) == (False, told.format(tmp_path))

@@ -81,8 +81,8 @@ def test_modules_that_an_earlier_python_has_left_refuse_nothing(tmp_path: Path) 
 
 @pytest.mark.parametrize(("number", "understood"), [(8, False), (13, False), (14, True), (abi.ABI + 1, False)])
 def test_only_the_tables_of_a_known_abi_are_taken_over(monkeypatch, number: int, understood: bool) -> None:
-    monkeypatch.setattr(upgrade, "Table", lambda *_: {0: SimpleNamespace(abi=number)})
-    assert upgrade.is_understood(dict.fromkeys(("config", "guard", "ledger", "uses"), -1)) == understood
+    monkeypatch.setattr(upgrade, "BpfTable", lambda *_: {0: SimpleNamespace(abi=number)})
+    assert upgrade.is_supported_layout(dict.fromkeys(("config", "guard", "ledger", "uses"), -1)) == understood
 
 
 def test_the_daemon_leaves_an_older_gate_in_force_and_names_the_step(monkeypatch, tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_the_daemon_leaves_an_older_gate_in_force_and_names_the_step(monkeypatch
     (gate := tmp_path / "enforcer").mkdir()
     tables = dict.fromkeys(("config", "guard", "ledger", "uses"), -1)
     monkeypatch.setattr(pins, "opened", lambda _: contextlib.nullcontext(tables))
-    monkeypatch.setattr(upgrade, "Table", lambda *_: {0: SimpleNamespace(abi=13)})
+    monkeypatch.setattr(upgrade, "BpfTable", lambda *_: {0: SimpleNamespace(abi=13)})
     with pytest.raises(program.StalePins) as refused:
         program.load(tmp_path / "object.o", gate)
     assert refused.value.hint == UPGRADE_FIRST and gate.exists()

@@ -11,7 +11,7 @@ import pytest
 
 from enforcer import __version__, settings
 from enforcer.install import layout, package
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.kernel import pins, upgrade
 from tools.packaging import tree
 from tools.packaging.bpf import ROOT
@@ -28,7 +28,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(settings, "DEFAULT_PATH", str(tmp_path / "enforcer.toml"))
-    monkeypatch.setattr(package, "Root", lambda _top: Root(tmp_path / "root"))
+    monkeypatch.setattr(package, "InstallRoot", lambda _top: InstallRoot(tmp_path / "root"))
     monkeypatch.setattr(package, "has_systemd", lambda: True)
     monkeypatch.setattr(layout, "shipped", lambda _prefix: {})
     return tmp_path
@@ -44,7 +44,7 @@ def test_the_services_are_restarted_one_after_the_other(node: Path) -> None:
 
 
 @pytest.mark.parametrize("file", ["enforcer.toml", "policy.d/10-site.toml"])
-def test_a_mistake_in_a_file_leaves_the_old_services_running(
+def test_an_error_in_a_file_leaves_the_old_services_running(
     node: Path, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The new ones would stay down. Without a keeper the node loses its session, and cuts itself off its disks."""
@@ -78,7 +78,7 @@ def test_the_command_for_a_detach_spares_a_keeper_whose_watchdog_cannot_be_stopp
 def test_over_newer_tables_the_daemons_run_on_and_the_remedy_is_named(node: Path, monkeypatch, capsys) -> None:
     """The restarted daemon would stay down, and without it nothing can be drained."""
     monkeypatch.setattr(pins, "opened", lambda _: contextlib.nullcontext({"config": -1}))
-    monkeypatch.setattr(upgrade, "is_understood", lambda _: False)
+    monkeypatch.setattr(upgrade, "is_supported_layout", lambda _: False)
     package.configure()
     assert restarted(node) == []
     assert "stop enforcerd && systemctl stop enforcer-keeper && enforcerd --detach" in capsys.readouterr().err

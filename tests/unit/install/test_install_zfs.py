@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.install import layout
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.linux import mountinfo
 
 
@@ -26,8 +26,8 @@ def test_the_daemon_starts_before_zfs_or_after_it_and_never_both(
 ) -> None:
     table = "".join(f"2 1 0:9 / {target} rw - {fstype} source rw\n" for target, fstype in mounts.items())
     monkeypatch.setattr(mountinfo, "read", lambda: mountinfo.parse(table.encode()))
-    monkeypatch.setattr(Root, "_run", lambda *_: None)
-    root = Root(tmp_path)
+    monkeypatch.setattr(InstallRoot, "_run", lambda *_: None)
+    root = InstallRoot(tmp_path)
     root.live = True
     earlier = {layout.EARLY: layout.early(), layout.ON_ZFS: layout.on_zfs()}
     root.put(earlier)

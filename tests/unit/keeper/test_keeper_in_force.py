@@ -12,8 +12,8 @@ import pytest
 from enforcer import settings
 from enforcer.install import reloading
 from enforcer.keeper.duties import Keeper
-from enforcer.keeper.in_force import InForce, renew_s, within_session
-from enforcer.model.guarantee import Tiers
+from enforcer.keeper.in_force import KeeperStatePublisher, fit_to_session, renew_s
+from enforcer.model.guarantee import FencingTiers
 from enforcer.node.files import write_deadline
 from enforcer.node.identity import write_session
 from enforcer.node.session import SessionFacts
@@ -30,7 +30,7 @@ def configured(where: Path, store: str = "", lost: str = "") -> settings.Setting
     return settings.load(where / "enforcer.toml")
 
 
-def session_of_20_s(where: Path, before: Tiers, left_s: int = 600) -> None:
+def session_of_20_s(where: Path, before: FencingTiers, left_s: int = 600) -> None:
     write_session(where, SessionFacts(1, 1, 20))
     write_deadline(where, boot_ns() + left_s * 10**9, cut_s=before.cut_s, watchdog_s=before.watchdog_s)
 
@@ -38,26 +38,28 @@ def session_of_20_s(where: Path, before: Tiers, left_s: int = 600) -> None:
 @pytest.mark.parametrize(
     ("before", "lost", "taken"),
     [
-        (Tiers(3), 'cut = "30s"', Tiers(3)),
-        (Tiers(3), 'cut = "4s"', Tiers(4)),
-        (Tiers(), WATCHDOG, Tiers()),
-        (Tiers(0, 4), WATCHDOG, Tiers(0, 4)),
+        (FencingTiers(3), 'cut = "30s"', FencingTiers(3)),
+        (FencingTiers(3), 'cut = "4s"', FencingTiers(4)),
+        (FencingTiers(), WATCHDOG, FencingTiers()),
+        (FencingTiers(0, 4), WATCHDOG, FencingTiers(0, 4)),
     ],
     ids=["longer cut", "cut that fits", "first watchdog", "longer watchdog"],
 )
-def test_times_that_do_not_fit_wait_for_a_new_session(tmp_path: Path, before: Tiers, lost: str, taken: Tiers) -> None:
+def test_times_that_do_not_fit_wait_for_a_new_session(
+    tmp_path: Path, before: FencingTiers, lost: str, taken: FencingTiers
+) -> None:
     chosen = configured(tmp_path, lost=lost)
     session_of_20_s(tmp_path, before)
-    assert within_session(chosen).lost.most == taken
+    assert fit_to_session(chosen).lost.max_tiers == taken
 
 
 @pytest.mark.parametrize("left_s", [600, -5], ids=["short outage", "outage beyond the ttl"])
 def test_the_ttl_is_known_after_a_keeper_that_has_not_reached_the_store(tmp_path: Path, left_s: int) -> None:
     chosen = configured(tmp_path, lost='cut = "30s"')
-    session_of_20_s(tmp_path, Tiers(3), left_s)
-    InForce(chosen).begin()
+    session_of_20_s(tmp_path, FencingTiers(3), left_s)
+    KeeperStatePublisher(chosen).start()
     write_session(tmp_path, None, "not renewed")
-    assert within_session(chosen).lost.cut_s == 3
+    assert fit_to_session(chosen).lost.cut_s == 3
 
 
 def test_a_short_session_is_renewed_often_enough(tmp_path: Path) -> None:
@@ -84,7 +86,7 @@ def test_a_daemon_that_answers_too_late_may_still_reload_and_gets_no_signal(
 ) -> None:
     signalled: list[int] = []
     monkeypatch.setattr(os, "kill", lambda pid, _: signalled.append(pid))
-    monkeypatch.setattr(reloading, "_ANSWER_S", 0.01)
+    monkeypatch.setattr(reloading, "_ANSWER_TIMEOUT_S", 0.01)
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(tmp_path / "control.sock"))
         silent.listen()

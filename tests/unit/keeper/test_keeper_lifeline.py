@@ -10,40 +10,40 @@ import pytest
 
 from enforcer import settings
 from enforcer.keeper.duties import Keeper
-from enforcer.keeper.watchdog_hold import Lifeline, Sight
+from enforcer.keeper.watchdog_hold import UseProbe, WatchdogController
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.guarantee import Tiers
-from enforcer.node.files import DEAD_NS, Beat, Promise, write_beat, write_deadline, write_promises
+from enforcer.model.guarantee import FencingTiers
+from enforcer.node.files import DEAD_NS, Promise, RevokerHeartbeat, write_deadline, write_heartbeat, write_promises
 from enforcer.node.identity import read_session, read_tiers, write_session
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.clock import boot_ns
 from tools.rig.tables import DictTables
 
-TIERS = Tiers(cut_s=3.0, watchdog_s=10.0)
+TIERS = FencingTiers(cut_s=3.0, watchdog_s=10.0)
 
 
 def test_cut_is_what_a_living_revoker_has_cut_below_on_every_path(tmp_path: Path) -> None:
-    sight = Sight(tmp_path / "pins", tmp_path)
+    sight = UseProbe(tmp_path / "pins", tmp_path)
     write_promises(tmp_path, (Promise("8:1", "sda1", ("wwn-a",), ("sda", "sdb")), Promise("8:32", "sdc", ("b",), ())))
-    assert sight._cut() == frozenset() and not sight.refused()
+    assert sight._cut_devices() == frozenset() and not sight.cut_has_failed()
     for cut, expected in (("sda",), frozenset[DevNum]()), (("sda", "sdb"), frozenset({DevNum(8, 1)})):
-        write_beat(tmp_path, Beat(boot_ns(), 1, cut))
-        assert sight._cut() == expected
-    write_beat(tmp_path, Beat(boot_ns() - 2 * DEAD_NS, 1, ("sda", "sdb")))
-    assert sight._cut() == frozenset(), "a dead one has nothing in its hands"
-    write_beat(tmp_path, Beat(boot_ns(), 1, ("sda", "sdb"), failed="sda: no answer"))
-    assert sight._cut() == frozenset() and sight.refused()
+        write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, cut))
+        assert sight._cut_devices() == expected
+    write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - 2 * DEAD_NS, 1, ("sda", "sdb")))
+    assert sight._cut_devices() == frozenset(), "a dead one has nothing in its hands"
+    write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, ("sda", "sdb"), failed="sda: no answer"))
+    assert sight._cut_devices() == frozenset() and sight.cut_has_failed()
 
 
 def test_where_no_gate_ever_was_nothing_is_in_use(tmp_path: Path) -> None:
-    assert not Sight(tmp_path, tmp_path).in_use()
+    assert not UseProbe(tmp_path, tmp_path).in_use()
 
 
 def test_a_gate_that_has_vanished_may_have_left_uses(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("enforcer.keeper.watchdog_hold.open_pinned", lambda _: DictTables())
     (tmp_path / "maps").mkdir()
     (tmp_path / "maps/guard").touch()
-    sight = Sight(tmp_path, tmp_path)
+    sight = UseProbe(tmp_path, tmp_path)
     assert not sight.in_use()
     (tmp_path / "maps/guard").unlink()
     assert sight.in_use()
@@ -52,12 +52,12 @@ def test_a_gate_that_has_vanished_may_have_left_uses(tmp_path: Path, monkeypatch
 def test_what_was_promised_to_be_reset_is_in_use_whatever_the_gate_says(tmp_path: Path) -> None:
     """The gate is new, has forgotten it, or another rule unguards it; its use was never counted."""
     write_promises(tmp_path, (), ("wwn-a",))
-    assert Sight(tmp_path, tmp_path).in_use()
+    assert UseProbe(tmp_path, tmp_path).in_use()
     write_promises(tmp_path, ())
-    assert not Sight(tmp_path, tmp_path).in_use()
+    assert not UseProbe(tmp_path, tmp_path).in_use()
 
 
-def test_a_keeper_that_begins_promises_nothing_of_the_one_before(
+def test_a_keeper_that_starts_promises_nothing_of_the_one_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That one had a watchdog, perhaps; the session goes on."""
@@ -75,14 +75,16 @@ def test_a_keeper_that_begins_promises_nothing_of_the_one_before(
         await running
 
     asyncio.run(scenario())
-    assert read_session(tmp_path) == (facts, "") and read_tiers(tmp_path) == Tiers()
+    assert read_session(tmp_path) == (facts, "") and read_tiers(tmp_path) == FencingTiers()
 
 
 def test_nothing_is_promised_before_it_is_fed_and_a_last_meal_is_inherited(tmp_path: Path) -> None:
     write_deadline(tmp_path, 7_000_000_000, cut_s=3.0, watchdog_s=10.0)
-    line = Lifeline(str(tmp_path / "none"), TIERS, pins=tmp_path, run_dir=tmp_path)
-    assert line.tiers == Tiers(cut_s=3.0)
+    line = WatchdogController(str(tmp_path / "none"), TIERS, pins=tmp_path, run_dir=tmp_path)
+    assert line.tiers == FencingTiers(cut_s=3.0)
     assert line._feeder is not None and line._feeder.last_pet_ns == 10_000_000_000
-    line._feeder.once()
-    assert "cannot be opened" in line._feeder.trouble and line.tiers.watchdog_s == 0
-    assert Lifeline("/dev/watchdog", Tiers(pauses=True), pins=tmp_path, run_dir=tmp_path)._feeder is None
+    line._feeder.feed_once()
+    assert "cannot be opened" in line._feeder.error and line.tiers.watchdog_s == 0
+    assert (
+        WatchdogController("/dev/watchdog", FencingTiers(pauses=True), pins=tmp_path, run_dir=tmp_path)._feeder is None
+    )

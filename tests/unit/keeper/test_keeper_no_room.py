@@ -13,7 +13,7 @@ import pytest
 from enforcer import settings
 from enforcer.keeper.duties import Keeper
 from enforcer.linux.files import atomic_file
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.node.files import read_deadline
 from enforcer.node.identity import read_session
 from enforcer.node.session import SessionFacts
@@ -53,7 +53,7 @@ def test_the_kernels_deadline(
     revoker: int,
 ) -> None:
     told: dict[int, Any] = {}
-    keeper._tiers, keeper._meet_gate = Tiers(cut_s), lambda: None
+    keeper._tiers, keeper._attach_to_gate = FencingTiers(cut_s), lambda: None
     keeper._tables = SimpleNamespace(deadline=SimpleNamespace(put=told.__setitem__))
     keeper._write_deadline(100)
     fail_with(number, monkeypatch)
@@ -62,11 +62,11 @@ def test_the_kernels_deadline(
     assert written is not None and (told[0].deadline_ns, written.stop_ns) == (kernel, revoker)
 
 
-def test_a_session_that_cannot_be_corrected_is_taken_back(
+def test_a_session_that_cannot_be_corrected_is_withdrawn(
     keeper: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keeper._write_session(SessionFacts(1, 2, 30), Tiers(3, 10))
+    keeper._write_session(SessionFacts(1, 2, 30), FencingTiers(3, 10))
     assert read_session(tmp_path)[0] is not None
     fail_with(errno.ENOSPC, monkeypatch)
-    keeper._write_session(SessionFacts(1, 2, 30), Tiers(3))
+    keeper._write_session(SessionFacts(1, 2, 30), FencingTiers(3))
     assert read_session(tmp_path)[0] is None

@@ -19,7 +19,7 @@ from lab_subjects import COMPUTES, STUCK, subject
 from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.keeper import progress
-from enforcer.keeper.progress import STARTING_NS, Progress
+from enforcer.keeper.progress import STARTING_NS, DaemonMonitor
 from enforcer.kernel import upcall_mount
 from enforcer.kernel.upcall import PROBE
 from enforcer.node.files import write_starting
@@ -60,16 +60,16 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
     yield from process("somebody")
 
 
-def test_no_daemon_is_no_trouble(tmp_path: Path) -> None:
+def test_no_daemon_is_no_problem(tmp_path: Path) -> None:
     began = time.monotonic()
-    assert Progress(tmp_path, (), HANG_S).check()
+    assert DaemonMonitor(tmp_path, (), HANG_S).check()
     assert time.monotonic() - began < LONG_S
 
 
 def test_a_probe_reads_the_attribute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[tuple[Path, bytes]] = []
     monkeypatch.setattr(os, "getxattr", lambda path, name: asked.append((path, name)))
-    assert Progress(tmp_path, (), 5).check()
+    assert DaemonMonitor(tmp_path, (), 5).check()
     assert asked == [(tmp_path / "upcall/anchor", PROBE)]
 
 
@@ -83,7 +83,7 @@ def test_a_hung_daemon_is_asked_once(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "getxattr", hang)
     lock = (tmp_path / "enforcerd.lock").open("w")
     fcntl.flock(lock, fcntl.LOCK_EX)  # somebody is there who should answer
-    watch = Progress(tmp_path, (), 0.05)
+    watch = DaemonMonitor(tmp_path, (), 0.05)
     assert not watch.check() and not watch.check()
     assert len(asked) == 1  # threads do not pile up behind a hung daemon
     answer.set()
@@ -106,7 +106,7 @@ def test_a_silent_daemon_is_spared_while_its_start_makes_progress(
 ) -> None:
     answer = threading.Event()
     monkeypatch.setattr(os, "getxattr", lambda _path, _name: answer.wait(HANG_S))
-    watch = Progress(tmp_path, (), 0.01)
+    watch = DaemonMonitor(tmp_path, (), 0.01)
     write_starting(tmp_path, boot_ns())
     assert not watch.check()  # that was another daemon's start
     lock.write_text(f"{os.getpid()}\n")
@@ -130,7 +130,7 @@ def test_a_slow_daemon_is_spared_and_logged_once_until_it_is_stopped(
 ) -> None:
     with subject(COMPUTES) as slow:
         lock.write_text(str(slow.pid))
-        watch = Progress(tmp_path, (), 0.05)
+        watch = DaemonMonitor(tmp_path, (), 0.05)
         assert all(watch.check() for _ in range(4))
         assert caplog.text.count("is slow") == 1
         slow.send_signal(signal.SIGSTOP)
@@ -140,10 +140,10 @@ def test_a_slow_daemon_is_spared_and_logged_once_until_it_is_stopped(
 
 @pytest.mark.usefixtures("silent")
 def test_an_endless_loop_is_replaced_in_the_end(tmp_path: Path, lock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(progress, "SLOW_S", 0.0)
+    monkeypatch.setattr(progress, "MAX_SLOW_S", 0.0)
     with subject(COMPUTES) as looping:
         lock.write_text(str(looping.pid))
-        watch = Progress(tmp_path, (), 0.02)
+        watch = DaemonMonitor(tmp_path, (), 0.02)
         assert not all(watch.check() for _ in range(5))
 
 
@@ -151,13 +151,13 @@ def test_an_endless_loop_is_replaced_in_the_end(tmp_path: Path, lock: Path, monk
 def test_a_deadlocked_daemon_gets_one_time_out_although_another_thread_computes(tmp_path: Path, lock: Path) -> None:
     with subject(STUCK["deadlocked beside a thread that computes"]) as stuck:
         lock.write_text(str(stuck.pid))
-        wait_for(lambda: not Progress(tmp_path, (), 0.05).check())  # by the first check of a keeper
+        wait_for(lambda: not DaemonMonitor(tmp_path, (), 0.05).check())  # by the first check of a keeper
 
 
 def test_work_does_not_excuse_a_lost_connection(tmp_path: Path, lock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with subject(COMPUTES) as busy:
         lock.write_text(str(busy.pid))
-        watch = Progress(tmp_path, (), 0.1)
+        watch = DaemonMonitor(tmp_path, (), 0.1)
         wait_for(lambda: answers(watch, monkeypatch) or watch._served_by)
         monkeypatch.setattr(os, "getxattr", refuse)
         assert not all(watch.check() for _ in range(5))
@@ -166,7 +166,7 @@ def test_work_does_not_excuse_a_lost_connection(tmp_path: Path, lock: Path, monk
 def test_one_thread_makes_all_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     askers = set[threading.Thread]()
     monkeypatch.setattr(os, "getxattr", lambda _path, _name: askers.add(threading.current_thread()))
-    watch = Progress(tmp_path, (), HANG_S)
+    watch = DaemonMonitor(tmp_path, (), HANG_S)
     assert all(watch.check() for _ in range(3)) and len(askers) == 1
 
 
@@ -174,21 +174,21 @@ def refuse(_path: Path, _name: bytes) -> None:
     raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
 
 
-def answers(watch: Progress, monkeypatch: pytest.MonkeyPatch) -> None:
+def answers(watch: DaemonMonitor, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
         patched.setattr(os, "getxattr", lambda _path, _name: b"")
         assert watch.check()
 
 
-def test_a_daemon_that_begins_need_not_answer_yet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lock: Path) -> None:
+def test_a_daemon_that_starts_need_not_answer_yet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lock: Path) -> None:
     monkeypatch.setattr(os, "getxattr", refuse)
-    watch = Progress(tmp_path, (), 0.05)
+    watch = DaemonMonitor(tmp_path, (), 0.05)
     assert watch.check() and watch.check() and lock.exists()
 
 
 @pytest.mark.thorough
 def test_an_error_after_an_answer_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lock: Path) -> None:
-    watch = Progress(tmp_path, (), 0.5)  # a busy machine takes a while to start a thread that answers
+    watch = DaemonMonitor(tmp_path, (), 0.5)  # a busy machine takes a while to start a thread that answers
     answers(watch, monkeypatch)
     monkeypatch.setattr(os, "getxattr", refuse)
     assert not watch.check() and not watch.check()
@@ -203,7 +203,7 @@ def test_an_error_after_an_answer_is_none(tmp_path: Path, monkeypatch: pytest.Mo
 def test_a_daemon_that_has_ended_need_not_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, left: bool) -> None:
     lock = tmp_path / "enforcerd.lock"
     lock.write_text("123\n")  # held by nobody
-    watch = Progress(tmp_path, (), 0.05)
+    watch = DaemonMonitor(tmp_path, (), 0.05)
     answers(watch, monkeypatch)
     monkeypatch.setattr(os, "getxattr", refuse)
     if not left:
@@ -216,11 +216,11 @@ def test_a_daemon_that_has_ended_need_not_answer(tmp_path: Path, monkeypatch: py
 @pytest.mark.parametrize(("content", "pid"), [("123\n", 123), ("", 0), ("x", 0), ("\n", 0)])
 def test_pid(tmp_path: Path, content: str, pid: int) -> None:
     (tmp_path / "enforcerd.lock").write_text(content)
-    assert Progress(tmp_path, (), 1).daemon_pid() == pid
+    assert DaemonMonitor(tmp_path, (), 1).daemon_pid() == pid
 
 
 def test_no_lock_file(tmp_path: Path) -> None:
-    assert Progress(tmp_path, (), 1).daemon_pid() == 0
+    assert DaemonMonitor(tmp_path, (), 1).daemon_pid() == 0
 
 
 @pytest.mark.usefixtures("quick")
@@ -231,8 +231,8 @@ def test_rescue(
     monkeypatch.setattr(upcall_mount, "_mount_device", lambda where: os.makedev(0, 57))
     (tmp_path / "enforcerd.lock").write_text(f"{daemon.pid}\n")
     started = tmp_path / "started"
-    watch = Progress(tmp_path, ("touch", str(started)), 1)
-    watch.rescue()
+    watch = DaemonMonitor(tmp_path, ("touch", str(started)), 1)
+    watch.restart_daemon()
     assert (connections / "57/abort").read_text() == "1"
     assert daemon.wait(LONG_S) == -9
     assert watch.restarts == 1
@@ -242,7 +242,7 @@ def test_rescue(
 @pytest.mark.usefixtures("quick", "connections")
 def test_a_reused_pid_is_spared(tmp_path: Path, stranger: subprocess.Popen[bytes]) -> None:
     (tmp_path / "enforcerd.lock").write_text(f"{stranger.pid}\n")
-    Progress(tmp_path, (), 1).rescue()
+    DaemonMonitor(tmp_path, (), 1).restart_daemon()
     with pytest.raises(subprocess.TimeoutExpired):
         stranger.wait(0.1)
 
@@ -251,9 +251,9 @@ def test_a_reused_pid_is_spared(tmp_path: Path, stranger: subprocess.Popen[bytes
 def test_nothing_to_end_and_nothing_to_start(tmp_path: Path) -> None:
     """The pid is gone, the connection is gone, the command is missing: each is said and none raises."""
     (tmp_path / "enforcerd.lock").write_text("4194304\n")
-    watch = Progress(tmp_path, ("/nonexistent/restart",), 1)
-    watch.rescue()
-    watch.rescue()
+    watch = DaemonMonitor(tmp_path, ("/nonexistent/restart",), 1)
+    watch.restart_daemon()
+    watch.restart_daemon()
     assert watch.restarts == 2
 
 

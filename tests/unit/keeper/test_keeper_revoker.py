@@ -17,11 +17,11 @@ from lab_waiting import HANG_S, LONG_S, until, wait_for
 
 from enforcer import settings
 from enforcer.keeper import duties
-from enforcer.keeper.revoker import Patience, end_if_hung
+from enforcer.keeper.revoker import RevokerMonitor, kill_if_hung
 from enforcer.linux.processes.process import stat as process_state
 from enforcer.node import files
-from enforcer.node.files import Beat, Promise
-from enforcer.node.named import Named, write_named
+from enforcer.node.files import Promise, RevokerHeartbeat
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.util.clock import boot_ns
 
 
@@ -35,7 +35,7 @@ def process() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.thorough
-def test_the_look_at_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checking_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """/proc of a process that hangs may hang as well."""
     looked, let_go, in_time = threading.Event(), threading.Event(), list[bool]()
 
@@ -51,7 +51,7 @@ def test_the_look_at_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
 
-    monkeypatch.setattr(duties, "end_if_hung", hang)
+    monkeypatch.setattr(duties, "kill_if_hung", hang)
     places = "".join(f"{key} = '{tmp_path / key}'\n" for key in ("run_dir", "state_dir", "log_dir", "bpffs"))
     keeper = duties.Keeper(settings.parse(f"[node]\nname = 'node-1'\n[paths]\n{places}"))
     asyncio.run(side_by_side())
@@ -63,15 +63,15 @@ def test_the_look_at_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.
 def test_a_revoker_that_hangs_is_ended(
     tmp_path: Path, process: subprocess.Popen[bytes], age_ns: int, named: bool, ended: bool
 ) -> None:
-    files.write_beat(tmp_path, Beat(boot_ns() - age_ns * 1_000_000_000, process.pid))
+    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - age_ns * 1_000_000_000, process.pid))
     proc = Path("/proc") if named else tmp_path
     if not named:
         (tmp_path / str(process.pid)).mkdir()
         (tmp_path / str(process.pid) / "cmdline").write_bytes(b"/usr/bin/postgres\0")
-    assert end_if_hung(tmp_path, proc) is ended
+    assert kill_if_hung(tmp_path, proc) is ended
     if ended:
         assert process.wait(LONG_S) == -9
-        assert not end_if_hung(tmp_path), "and the dead are left alone"
+        assert not kill_if_hung(tmp_path), "and the dead are left alone"
     else:
         assert process.poll() is None
 
@@ -92,23 +92,23 @@ def test_a_slow_revoker_is_spared_while_another_one_would_be_in_time(
     tmp_path: Path, silent_s: int, promised: str, cut_in_s: int | None, spared: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     files.write_promises(tmp_path, (Promise("8:0", "sda", ("lun",), ("sda",)),) if promised == "disk" else ())
-    write_named(tmp_path, (Named("job", 1, promised=promised == "command"),))
+    write_named(tmp_path, (NamedLeaseEntry("job", 1, promised=promised == "command"),))
     if promised == "damaged":
         (tmp_path / files.PROMISED).write_text("{")
     if cut_in_s is not None:
         files.write_deadline(tmp_path, boot_ns() + cut_in_s * 10**9, cut_s=6, watchdog_s=0)
     with subject(COMPUTES) as slow:
-        files.write_beat(tmp_path, Beat(boot_ns() - silent_s * 10**9, slow.pid))
-        patience = Patience(tmp_path)
-        assert [patience.spares(), patience.spares()] == [spared, spared]
+        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, slow.pid))
+        patience = RevokerMonitor(tmp_path)
+        assert [patience.should_spare(), patience.should_spare()] == [spared, spared]
     assert caplog.text.count("is slow") == spared
 
 
 def test_a_stuck_revoker_is_not_spared_although_no_cut_is_near(tmp_path: Path) -> None:
     with subject(DEADLOCKED) as stuck:
         wait_for(lambda: process_state(stuck.pid).state == "S")
-        files.write_beat(tmp_path, Beat(boot_ns() - files.DEAD_NS - 1, stuck.pid))
-        assert not Patience(tmp_path).spares()
+        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - files.DEAD_NS - 1, stuck.pid))
+        assert not RevokerMonitor(tmp_path).should_spare()
 
 
 def test_a_keeper_that_ends_leaves_no_silent_revoker_behind(
@@ -120,10 +120,10 @@ def test_a_keeper_that_ends_leaves_no_silent_revoker_behind(
         assert slow.poll() is None
         watching.cancel()
 
-    monkeypatch.setattr(duties, "_LOOK_S", 0.01)
+    monkeypatch.setattr(duties, "_CHECK_INTERVAL_S", 0.01)
     places = "".join(f"{key} = '{tmp_path}'\n" for key in ("run_dir", "state_dir", "log_dir", "bpffs"))
     keeper = duties.Keeper(settings.parse(f"[node]\nname = 'node-1'\n[paths]\n{places}"))
     with subject(COMPUTES, "enforcer.revoker.main") as slow:
-        files.write_beat(tmp_path, Beat(boot_ns() - files.DEAD_NS - 1, slow.pid))
+        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - files.DEAD_NS - 1, slow.pid))
         asyncio.run(watch_and_end())
         assert slow.wait(LONG_S) == -9

@@ -27,7 +27,7 @@ def read(*_: object) -> None:
 
 
 @pytest.mark.parametrize("fencing", [SECRET, WRONG, "fencing = 3\n"])
-def test_a_mistake_in_fencing_keeps_neither_from_starting_nor_from_a_reload(
+def test_an_error_in_fencing_keeps_neither_from_starting_nor_from_a_reload(
     fencing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     file = tmp_path / "e.toml"

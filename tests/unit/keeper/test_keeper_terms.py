@@ -12,14 +12,14 @@ from enforcer import settings
 from enforcer.install import cluster_change
 from enforcer.keeper import watchdog, watchdog_hold
 from enforcer.keeper.duties import Keeper
-from enforcer.keeper.in_force import InForce, under_terms
-from enforcer.model.guarantee import Ready
+from enforcer.keeper.in_force import KeeperStatePublisher, settle_keeper_terms
+from enforcer.model.guarantee import CutReadiness
 from enforcer.model.lease import Holder
 from enforcer.node import boot_terms, guarantee_offer
 from enforcer.node.files import write_deadline
 from enforcer.node.identity import boot_id, write_session
 from enforcer.node.machine import Machine
-from enforcer.node.named import Named, write_named
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.settings import terms as settings_terms
 from enforcer.util.errors import EnforcerError
@@ -41,17 +41,17 @@ class Node:
         return settings.load(self.place / "enforcer.toml")
 
     def keeper(self, **file):
-        return under_terms(self.load(**file), "")
+        return settle_keeper_terms(self.load(**file), "")
 
     def daemon(self, **file):
-        return boot_terms.for_daemon(self.load(**file))
+        return boot_terms.settle_daemon_terms(self.load(**file))
 
     def offers(self):
-        write_session(self.place, SessionFacts(1, 1, 30), tiers=settings_terms.read(self.place).lost.most)
-        return guarantee_offer.offered(self.place, Ready("")).guarantee
+        write_session(self.place, SessionFacts(1, 1, 30), tiers=settings_terms.read(self.place).lost.max_tiers)
+        return guarantee_offer.current_offer(self.place, CutReadiness("")).guarantee
 
     def lease(self):
-        settings_terms.free_marker(self.place, settings_terms.read(self.place).store).unlink()
+        settings_terms.no_lease_marker(self.place, settings_terms.read(self.place).store).unlink()
 
 
 @pytest.fixture
@@ -127,7 +127,7 @@ def test_self_fencing_can_be_added_under_leases_that_promise_none(node):
 
 def test_a_named_lease_keeps_the_terms(node):
     node.keeper(lost='cut = "3s"')
-    write_named(node.place, (Named("job", 7),))
+    write_named(node.place, (NamedLeaseEntry("job", 7),))
     assert (node.daemon(name="db").node.name, node.keeper().lost.cut_s) == ("node-1", 3)
     stays = node.keeper(name="db", store=ETCD + 'cluster = "other"\n')
     assert stays.store.cluster != "other" and not stays.change.obstacle
@@ -149,15 +149,15 @@ def test_a_host_that_loses_its_name_keeps_that_of_the_terms(node):
 
 @pytest.mark.parametrize(("ends", "nowayout", "kept"), [(False, 0, True), (True, 1, True), (True, 0, False)])
 def test_without_a_lease_a_watchdog_is_fed_for_as_long_as_it_runs(node, monkeypatch, ends, nowayout, kept):
-    monkeypatch.setattr(watchdog, "opened", Mock())
+    monkeypatch.setattr(watchdog, "open_watchdog", Mock())
     monkeypatch.setattr(watchdog_hold, "_WATCHDOGS", node.place)
     (node.place / "watchdog7").mkdir()
     (node.place / "watchdog7/nowayout").write_text(f"{nowayout}\n")
     lost = node.keeper(lost=WATCHDOG).lost
-    line = watchdog_hold.Lifeline(lost.watchdog, lost.most, pins=node.place, run_dir=node.place)
-    line._feeder.once()
+    line = watchdog_hold.WatchdogController(lost.watchdog, lost.max_tiers, pins=node.place, run_dir=node.place)
+    line._feeder.feed_once()
     if ends:
-        line.end()
+        line.stop()
     assert bool(node.keeper().lost.watchdog) == kept
 
 
@@ -165,9 +165,9 @@ def test_without_a_lease_a_watchdog_is_fed_for_as_long_as_it_runs(node, monkeypa
 def test_missing_or_damaged_terms_are_taken_from_what_runs(node, terms):
     """The keeper of 0.4.0 has been restarted under a new host name, and the leases have the daemon's."""
     old = node.load(name="db", lost=WATCHDOG + 'cut = "3s"')
-    InForce(old).begin()
+    KeeperStatePublisher(old).start()
     write_deadline(node.place, 1, cut_s=3, watchdog_s=10)
-    Machine(Holder("node-1", boot_id(), ""), node.place).remember()
+    Machine(Holder("node-1", boot_id(), ""), node.place).record_boot()
     if terms is not None:
         (node.place / settings_terms.FILE).write_text(terms)
     for start in (node.keeper, node.daemon):

@@ -12,8 +12,8 @@ from typing import Any, cast
 import pytest
 
 from enforcer.keeper import watchdog
-from enforcer.keeper.watchdog import Can, NoWatchdog, Support
-from enforcer.keeper.watchdog_feeding import MEALS, Feeder, used
+from enforcer.keeper.watchdog import NoWatchdog, WatchdogOption, WatchdogSupport
+from enforcer.keeper.watchdog_feeding import FEEDS_PER_TIMEOUT, WatchdogFeeder, has_guarded_use
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.deadlines import SECOND_NS, Deadlines
 from enforcer.model.disks.resource import DevNum
@@ -21,7 +21,7 @@ from enforcer.model.disks.resource import DevNum
 W_S = 6.0
 SESSION = Deadlines(20.0, 2.0, watchdog_s=W_S, cut_s=3.0)
 SILENT = SESSION.silent_ns(0)  # the last renewal was sent at 0
-STEP = watchdog.programmed_s(W_S) * SECOND_NS // MEALS
+STEP = watchdog.programmed_s(W_S) * SECOND_NS // FEEDS_PER_TIMEOUT
 BETWEEN = STEP // 3  # moments at which things happen
 MOMENTS = range(0, SILENT, BETWEEN)
 
@@ -43,7 +43,7 @@ class Dog:
     def stop(self) -> None:
         self.stopped = True
 
-    def leave(self) -> None:
+    def close_running(self) -> None:
         self.feed()
 
 
@@ -62,8 +62,8 @@ class Kennel:
 
     def __init__(self, *, in_use: Callable[[], bool] = lambda: True, refused: bool = False) -> None:
         self.clock, self.dogs, self.refused = Clock(), list[Dog](), refused
-        self.feeder = Feeder(
-            "/dev/dog", W_S, in_use=in_use, refused=lambda: self.refused, opens=self.opens, clock_ns=self.clock
+        self.feeder = WatchdogFeeder(
+            "/dev/dog", W_S, in_use=in_use, refused=lambda: self.refused, open_device=self.opens, clock_ns=self.clock
         )
         self.feeder.last_pet_ns = SESSION.last_pet_ns(0)
 
@@ -74,7 +74,7 @@ class Kennel:
     def until(self, end_ns: int) -> Dog:
         """The keeper works from 0 on and then no more."""
         for self.clock.now in range(0, end_ns + 1, STEP):
-            self.feeder.once()
+            self.feeder.feed_once()
         self.clock.now = end_ns
         return self.dogs[0]
 
@@ -85,7 +85,7 @@ def test_it_bites_in_time_if_the_keeper_is_killed_or_hangs_at_any_moment() -> No
         dog = kennel.until(moment)
         assert dog.bites_ns <= SILENT, f"hung at {moment}"
         assert dog.bites_ns <= moment + dog.timeout_ns, "and soon"
-        dog.leave()
+        dog.close_running()
         assert dog.bites_ns <= SILENT, f"killed at {moment}"
 
 
@@ -94,23 +94,23 @@ def test_a_hung_keeper_that_is_killed_later_wins_no_time_beyond_the_end() -> Non
         for killed in range(hung, SILENT, BETWEEN):
             dog = (kennel := Kennel()).until(hung)
             kennel.clock.now = killed
-            dog.leave()
+            dog.close_running()
             assert dog.bites_ns <= SILENT, (hung, killed)
 
 
-def test_a_keeper_that_was_stopped_between_its_look_and_its_meal_wins_no_time_beyond_the_end() -> None:
+def test_a_keeper_that_was_stopped_between_its_check_and_its_watchdog_feed_wins_no_time_beyond_the_end() -> None:
     for stopped in MOMENTS:
         for goes_on in range(stopped, SILENT, BETWEEN):
             dog = (kennel := Kennel()).until(stopped)
             kennel.clock.seen, kennel.clock.now = stopped, goes_on
-            kennel.feeder.once()
+            kennel.feeder.feed_once()
             assert dog.bites_ns <= SILENT, (stopped, goes_on)
 
 
 def test_a_keeper_that_starts_too_late_does_not_touch_it() -> None:
     kennel = Kennel()
     kennel.clock.now = SESSION.last_pet_ns(0)
-    kennel.feeder.once()
+    kennel.feeder.feed_once()
     assert not kennel.dogs and not kennel.feeder.armed
 
 
@@ -118,7 +118,7 @@ def test_a_renewal_goes_on_feeding_it() -> None:
     kennel = Kennel()
     dog = kennel.until(SESSION.last_pet_ns(0))
     kennel.feeder.last_pet_ns = SESSION.last_pet_ns(kennel.clock.now)
-    kennel.feeder.once()
+    kennel.feeder.feed_once()
     assert dog.fed_ns == kennel.clock.now and kennel.feeder.armed
 
 
@@ -128,21 +128,21 @@ def test_a_node_that_uses_nothing_lives_on() -> None:
     assert kennel.dogs[0].fed_ns > 3 * SILENT - STEP
 
 
-def test_a_doubt_about_uses_and_a_cut_that_failed_are_not_fed() -> None:
+def test_uncertain_uses_and_a_cut_that_failed_are_not_fed() -> None:
     def broken() -> bool:
         raise OSError("no table")
 
     assert Kennel(in_use=broken).until(3 * SILENT).bites_ns <= SILENT
     kennel = Kennel(refused=True)
-    kennel.feeder.once()
+    kennel.feeder.feed_once()
     assert not kennel.dogs, "what should have cut us off has failed"
 
 
 @pytest.mark.parametrize("in_use", [True, False])
 def test_an_orderly_end_stops_it_only_if_nothing_is_in_use(in_use: bool) -> None:
     kennel = Kennel(in_use=lambda: in_use)
-    kennel.feeder.once()
-    kennel.feeder.end()
+    kennel.feeder.feed_once()
+    kennel.feeder.stop()
     assert kennel.dogs[0].stopped is not in_use
     assert not kennel.feeder.armed
 
@@ -166,36 +166,48 @@ def test_what_counts_as_a_use(state: GuardState, uses: int, unpermitted: int, fl
     key = DevNum(8, 1).to_kernel().to_bytes(4, "little")
     guard = {key: SimpleNamespace(state=int(state), flags=flags, token=0)}
     tables = SimpleNamespace(
-        guard=SimpleNamespace(each_key=lambda: iter(guard), get=guard.get),
+        guard=SimpleNamespace(iter_keys=lambda: iter(guard), get=guard.get),
         ledger=SimpleNamespace(get={key: SimpleNamespace(uses=uses, inflight=0, unpermitted=unpermitted)}.get),
-        readers=SimpleNamespace(each_key=lambda: iter(())),
+        readers=SimpleNamespace(iter_keys=lambda: iter(())),
     )
-    assert used(cast(Any, tables)) is expected
-    assert not used(cast(Any, tables), lambda: frozenset({DevNum(8, 1)})), "what is cut off can be written to no more"
-    tables.readers.each_key = lambda: iter([key])
-    assert used(cast(Any, tables)) is (expected and state == GuardState.LIVE), "no machine is reset for a reader"
+    assert has_guarded_use(cast(Any, tables)) is expected
+    assert not has_guarded_use(cast(Any, tables), lambda: frozenset({DevNum(8, 1)})), (
+        "what is cut off can be written to no more"
+    )
+    tables.readers.iter_keys = lambda: iter([key])
+    assert has_guarded_use(cast(Any, tables)) is (expected and state == GuardState.LIVE), (
+        "no machine is reset for a reader"
+    )
 
 
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        (Can.SETTIMEOUT | Can.KEEPALIVEPING | Can.MAGICCLOSE, ""),
-        (Can.SETTIMEOUT | Can.KEEPALIVEPING, "killed"),
-        (Can.KEEPALIVEPING | Can.MAGICCLOSE, "time-out"),
-        (Can.SETTIMEOUT | Can.MAGICCLOSE, "keep-alive"),
-        (Can.SETTIMEOUT | Can.KEEPALIVEPING | Can.MAGICCLOSE | Can.ALARMONLY, "alarm"),
+        (WatchdogOption.SETTIMEOUT | WatchdogOption.KEEPALIVEPING | WatchdogOption.MAGICCLOSE, ""),
+        (WatchdogOption.SETTIMEOUT | WatchdogOption.KEEPALIVEPING, "killed"),
+        (WatchdogOption.KEEPALIVEPING | WatchdogOption.MAGICCLOSE, "time-out"),
+        (WatchdogOption.SETTIMEOUT | WatchdogOption.MAGICCLOSE, "keep-alive"),
+        (
+            WatchdogOption.SETTIMEOUT
+            | WatchdogOption.KEEPALIVEPING
+            | WatchdogOption.MAGICCLOSE
+            | WatchdogOption.ALARMONLY,
+            "alarm",
+        ),
     ],
 )
-def test_a_driver_on_which_no_promise_can_be_built_is_refused(options: Can, problem: str) -> None:
-    assert problem in Support(options, "dog").problem() and bool(problem) == bool(Support(options, "dog").problem())
+def test_a_driver_on_which_no_promise_can_be_built_is_refused(options: WatchdogOption, problem: str) -> None:
+    assert problem in WatchdogSupport(options, "dog").problem() and bool(problem) == bool(
+        WatchdogSupport(options, "dog").problem()
+    )
 
 
 def test_what_is_no_watchdog_is_refused_and_not_written_to(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("")
     with pytest.raises(NoWatchdog, match="is not a watchdog"):
-        watchdog.opened(file, W_S, idle=True)
+        watchdog.open_watchdog(file, W_S, idle=True)
     assert file.read_text() == ""
     with pytest.raises(NoWatchdog, match="cannot be opened") as missing:
-        watchdog.opened(tmp_path / "none", W_S, idle=True)
+        watchdog.open_watchdog(tmp_path / "none", W_S, idle=True)
     assert "softdog" in missing.value.hint

@@ -103,7 +103,7 @@ def test_the_whole_object_of_a_changed_header_is_not_loaded(tmp_path: Path) -> N
 
 def test_a_newer_keeper_reads_the_counts_of_abi_8() -> None:
     """During an upgrade the keeper may be newer than what is pinned, or older: the size stays the same, too."""
-    counts = abi.Ledger.from_buffer_copy(struct.pack("=qqQII", 2, 1, 70_000, 3, 4))
+    counts = abi.LedgerEntry.from_buffer_copy(struct.pack("=qqQII", 2, 1, 70_000, 3, 4))
     assert (counts.uses, counts.inflight, counts.unpermitted, counts.openers, counts.looks) == (2, 1, 0, 3, 4)
     names = ("config", "selves", "stats", "deadline", "guard", "ledger", "uses", "fstypes", "tasks", "params", "asks")
     Tables(dict.fromkeys(names, -1))

@@ -20,13 +20,13 @@ def state_of(pid: int) -> str:
 
 
 def test_image() -> None:
-    elf = ELFFile(io.BytesIO(anchor.image()))
+    elf = ELFFile(io.BytesIO(anchor.build_image()))
     assert elf["e_type"] == "ET_EXEC"
     assert elf["e_machine"] == {"x86_64": "EM_X86_64", "aarch64": "EM_AARCH64"}[platform.machine()]
     (segment,) = elf.iter_segments()
     assert segment["p_type"] == "PT_LOAD" and segment["p_flags"] == 5  # read and execute, never write
     start = segment["p_vaddr"]
-    assert start <= elf["e_entry"] < start + segment["p_filesz"] == start + len(anchor.image())
+    assert start <= elf["e_entry"] < start + segment["p_filesz"] == start + len(anchor.build_image())
 
 
 def test_both_architectures_have_code() -> None:
@@ -36,7 +36,7 @@ def test_both_architectures_have_code() -> None:
 
 def test_it_runs_and_sleeps(tmp_path: Path) -> None:
     path = tmp_path / "anchor"
-    path.write_bytes(anchor.image())
+    path.write_bytes(anchor.build_image())
     path.chmod(0o755)
     pid = anchor.start(str(path))
     try:

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
-from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide, short_name, short_slot
+from enforcer.kernel.decide import GuardDecision, GuardInput, decide, pack_short_name, short_slot
 
 SOURCE = """
 #include <linux/types.h>
@@ -46,31 +46,31 @@ def library(gcc: Gcc) -> C.CDLL:
     return built
 
 
-def in_c(library: Any, q: GuardQuestion) -> GuardDecision:
+def in_c(library: Any, q: GuardInput) -> GuardDecision:
     words = {name: int(getattr(q, name)) for name in ("state", "guard_flags", "now_ns", "deadline_ns", *ALL)}
     return GuardDecision(library.decide_(C.byref(abi.DecideArguments(**words))))
 
 
-def everything() -> Iterator[GuardQuestion]:
+def everything() -> Iterator[GuardInput]:
     """The whole domain, with the deadline not set, just past, now, and ahead."""
     booleans = itertools.product((False, True), repeat=len(BOOLEANS))
     deadlines = (0, NOW - 1, NOW, NOW + 1)
     for state, flag, deadline, words in itertools.product(GuardState, FLAGS, deadlines, list(booleans)):
-        yield GuardQuestion(state, flag, NOW, deadline, **dict(zip(BOOLEANS, words, strict=True)))
+        yield GuardInput(state, flag, NOW, deadline, **dict(zip(BOOLEANS, words, strict=True)))
 
 
-def of_pools() -> Iterator[GuardQuestion]:
+def of_pools() -> Iterator[GuardInput]:
     """The same for md and ZFS, which claim a disk outside any mount."""
     flags = [flag | more for flag in FLAGS for more in (0, GuardFlag.POOL)]
     for state, flag, deadline, reopen in itertools.product(GuardState, flags, (0, NOW, NOW + 1), (False, True)):
-        yield GuardQuestion(state, flag, NOW, deadline, True, False, False, False, False, pool=True, reopen=reopen)
+        yield GuardInput(state, flag, NOW, deadline, True, False, False, False, False, pool=True, reopen=reopen)
 
 
-def before_any_verdict() -> Iterator[GuardQuestion]:
+def before_any_verdict() -> Iterator[GuardInput]:
     """The same for a mount by fsconfig(2) of a type that opens early."""
     for state, flag, *words in itertools.product(GuardState, FLAGS, *[(False, True)] * 3):
         asked, refused, reader = words
-        yield GuardQuestion(state, flag, NOW, 0, True, True, asked, refused, False, True, reader=reader, will_ask=True)
+        yield GuardInput(state, flag, NOW, 0, True, True, asked, refused, False, True, reader=reader, will_ask=True)
 
 
 def test_an_early_open_reaches_its_ask_whoever_holds_the_device_and_gains_nothing_after_it() -> None:
@@ -102,7 +102,7 @@ def test_same_answer_on_every_input(library: Any) -> None:
 def test_same_answer_at_any_time(
     library: Any, now: int, deadline: int, flags: GuardFlag, state: GuardState, words: tuple[bool, ...]
 ) -> None:
-    q = GuardQuestion(state, flags, now, deadline, **dict(zip(BOOLEANS, words, strict=True)))
+    q = GuardInput(state, flags, now, deadline, **dict(zip(BOOLEANS, words, strict=True)))
     assert in_c(library, q) is decide(q)
 
 
@@ -147,7 +147,7 @@ def test_no_write_without_a_live_lease() -> None:
 def test_a_short_name_is_looked_up_where_it_was_put(library: Any, name: bytes, behind: bytes) -> None:
     """Whatever lies behind the name in the kernel's memory, and a longer name is never taken for a short one."""
     seen = library.name_(int.from_bytes((name + b"\0" + behind)[:8], "little"))
-    assert seen == short_name(name)
+    assert seen == pack_short_name(name)
     assert library.slot_(seen) == short_slot(seen) < abi.SHORT_TYPES
 
 
@@ -165,4 +165,4 @@ def test_the_types_that_containers_mount_have_places_of_their_own() -> None:
         b"bpf",
         b"nsfs",
     )
-    assert len({short_slot(short_name(name)) for name in names}) == len(names)
+    assert len({short_slot(pack_short_name(name)) for name in names}) == len(names)

@@ -13,7 +13,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent, decode
 from enforcer.model.disks.resource import DevNum
 
-SIZE = C.sizeof(abi.Event)
+SIZE = C.sizeof(abi.RawEvent)
 
 
 @given(st.binary(max_size=SIZE * 2))
@@ -24,7 +24,7 @@ def test_any_bytes(data: bytes) -> None:
 
 @given(st.binary(min_size=SIZE, max_size=SIZE), st.sampled_from(abi.EventKind))
 def test_any_content_of_a_known_kind(data: bytes, kind: abi.EventKind) -> None:
-    raw = abi.Event.from_buffer_copy(data)
+    raw = abi.RawEvent.from_buffer_copy(data)
     raw.kind = kind
     event = decode(bytes(raw))
     assert event is not None and event.kind is kind
@@ -34,17 +34,17 @@ def test_any_content_of_a_known_kind(data: bytes, kind: abi.EventKind) -> None:
 
 @given(st.integers(0, 2**32 - 1).filter(lambda kind: kind not in set(abi.EventKind)))
 def test_an_unknown_kind_is_left_out(kind: int) -> None:
-    assert decode(bytes(abi.Event(kind=kind))) is None
+    assert decode(bytes(abi.RawEvent(kind=kind))) is None
 
 
 @pytest.mark.parametrize("flag", abi.EventFlag)
 def test_every_flag_arrives(flag: abi.EventFlag) -> None:
-    event = decode(bytes(abi.Event(kind=abi.EventKind.NO_ANSWER, flags=flag)))
+    event = decode(bytes(abi.RawEvent(kind=abi.EventKind.NO_ANSWER, flags=flag)))
     assert event is not None and event.flags is flag
 
 
 def test_one_by_hand() -> None:
-    raw = abi.Event(kind=abi.EventKind.GUARD_REFUSED, dev=8 << 20 | 17, error=-16, flags=4 | 1 << 20, tid=5, tgid=4)
+    raw = abi.RawEvent(kind=abi.EventKind.GUARD_REFUSED, dev=8 << 20 | 17, error=-16, flags=4 | 1 << 20, tid=5, tgid=4)
     raw.comm[:3] = b"dd\0"
     event = decode(bytes(raw))
     assert event is not None

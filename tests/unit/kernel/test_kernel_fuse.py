@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.kernel import fuse
-from enforcer.kernel.fuse import FuseError, Opcode, Request
+from enforcer.kernel.fuse import FuseError, FuseRequest, Opcode
 
 STRUCTS = (
     *("in_header", "out_header", "init_out", "attr", "entry_out"),
@@ -50,31 +50,31 @@ def request(opcode: int, body: bytes = b"", unique: int = 7, node: int = 1, tid:
 
 
 def test_layouts(kernel: dict[str, int]) -> None:
-    init = fuse.init(fuse.parse(request(Opcode.INIT, struct.pack("<IIII", 7, 40, 0, 0))))
+    init = fuse.init_reply(fuse.parse(request(Opcode.INIT, struct.pack("<IIII", 7, 40, 0, 0))))
     assert {
         "in_header": fuse._IN.size,
         "out_header": fuse._OUT.size,
         "init_out": len(init),
-        "attr": len(fuse.attributes(1, 5)),
-        "entry_out": len(fuse.entry(2, 5)),
+        "attr": len(fuse.encode_attributes(1, 5)),
+        "entry_out": len(fuse.entry_reply(2, 5)),
         "attr_out": len(fuse.attr_reply(2, 5)),
-        "open_out": len(fuse.opened()),
-        "getxattr_out": len(fuse.xattr_size(5)),
-        "statfs_out": len(fuse.statfs()),
+        "open_out": len(fuse.open_reply()),
+        "getxattr_out": len(fuse.xattr_size_reply(5)),
+        "statfs_out": len(fuse.statfs_reply()),
     }.items() <= kernel.items()
     assert {op.name: int(op) for op in Opcode}.items() <= kernel.items()
-    assert struct.unpack_from("<I", fuse.attributes(2, 5), kernel["attr.mode"])[0] == 0o100755
-    assert struct.unpack_from("<Q", fuse.attributes(2, 5), kernel["attr.size"])[0] == 5
-    assert fuse.entry(2, 5)[kernel["entry.attr"] :] == fuse.attributes(2, 5)
+    assert struct.unpack_from("<I", fuse.encode_attributes(2, 5), kernel["attr.mode"])[0] == 0o100755
+    assert struct.unpack_from("<Q", fuse.encode_attributes(2, 5), kernel["attr.size"])[0] == 5
+    assert fuse.entry_reply(2, 5)[kernel["entry.attr"] :] == fuse.encode_attributes(2, 5)
     assert struct.unpack_from("<I", init, kernel["init.max_write"])[0] == fuse.MAX_WRITE_BYTES
 
 
-READERS: tuple[Callable[[Request], object], ...] = (
-    fuse.init,
-    fuse.read_range,
-    fuse.name_of,
-    fuse.xattr,
-    fuse.interrupted_unique,
+READERS: tuple[Callable[[FuseRequest], object], ...] = (
+    fuse.init_reply,
+    fuse.parse_read,
+    fuse.parse_lookup,
+    fuse.parse_getxattr,
+    fuse.parse_interrupt,
 )
 
 
@@ -105,12 +105,12 @@ def test_any_body_of_a_whole_request(body: bytes, opcode: int, unique: int) -> N
 @given(st.binary(max_size=300).filter(lambda name: b"\0" not in name), st.integers(0, 2**32 - 1))
 def test_xattr_round_trip(name: bytes, room: int) -> None:
     body = struct.pack("<II", room, 0) + name + b"\0"
-    assert fuse.xattr(fuse.parse(request(Opcode.GETXATTR, body))) == (name, room)
+    assert fuse.parse_getxattr(fuse.parse(request(Opcode.GETXATTR, body))) == (name, room)
 
 
 @given(st.integers(0, 2**64 - 1), st.binary(max_size=64), st.integers(0, 133))
 def test_answers(unique: int, data: bytes, error: int) -> None:
-    out = fuse.answer(unique, data, error)
+    out = fuse.encode_reply(unique, data, error)
     length, negative, echoed = struct.unpack_from("<IiQ", out)
     assert (length, negative, echoed) == (len(out), -error, unique)
     assert out[16:] == (b"" if error else data)
@@ -132,4 +132,4 @@ def test_extensions_longer_than_the_request() -> None:
 
 def test_an_old_kernel_is_refused() -> None:
     with pytest.raises(FuseError, match=r"7\.8"):
-        fuse.init(fuse.parse(request(Opcode.INIT, struct.pack("<IIII", 7, 8, 0, 0))))
+        fuse.init_reply(fuse.parse(request(Opcode.INIT, struct.pack("<IIII", 7, 8, 0, 0))))

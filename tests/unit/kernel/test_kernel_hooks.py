@@ -15,7 +15,7 @@ NEW = {"bpf_lsm_mount_new": 5, "bpf_lsm_mount_move": 2, "bpf_lsm_mount_bind": 3,
 MOUNT_PROGRAMS = {"gate_sb_mount", "check_move_mount", "gate_mount_new", "check_mount_move"}
 
 
-def plan(place: Path, mount_hooks: dict[str, int], without: str = "") -> hooks.Plan:
+def plan(place: Path, mount_hooks: dict[str, int], without: str = "") -> hooks.AttachPlan:
     """For a real BTF that has these mount hooks, with so many arguments, and all other functions."""
     others = {hook.function for hook in hooks.HOOKS} - {"", without, *OLD, *NEW}
     source = "".join(

@@ -77,8 +77,8 @@ def test_each_program_is_at_the_hook_that_the_plan_takes_it_to_be_at(elf: ELFFil
         kind, _, place = section.partition("/")
         assert kind in (*before, "cgroup", "syscall"), "only LSM programs may sleep"
         found |= dict.fromkeys(symbols(elf, section), before[kind] + place if kind in before else "")
-    assert found == {hook.program: hook.function for hook in hooks.HOOKS} | dict.fromkeys(hooks.RUN_BY_US, "")
-    assert set(program.MARKS) <= set(found)
+    assert found == {hook.program: hook.function for hook in hooks.HOOKS} | dict.fromkeys(hooks.HOOKLESS_PROGRAMS, "")
+    assert set(program.TRACING_PROGRAMS) <= set(found)
 
 
 def test_maps(elf: ELFFile) -> None:

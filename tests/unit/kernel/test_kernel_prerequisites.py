@@ -21,7 +21,9 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.functions = dict.fromkeys([*hooks.KFUNCS, *(each.function for each in hooks.HOOKS)], hooks.Function(1, 1))
+        self.functions = dict.fromkeys(
+            [*hooks.KFUNCS, *(each.function for each in hooks.HOOKS)], hooks.KernelFunction(1, 1)
+        )
         self.loads = True
         self.asked = 0
         self.write("/proc/self/status", "Name:\tx\nCapEff:\t000001ffffffffff\n")
@@ -60,7 +62,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(prerequisites, "Path", lambda path: made.path(str(path)))
     monkeypatch.setattr(hooks, "BTF", made.path("/sys/kernel/btf/vmlinux"))
     monkeypatch.setattr(hooks, "functions", lambda *_: made.functions)
-    monkeypatch.setattr(prerequisites, "_can_load", made.can_load)
+    monkeypatch.setattr(prerequisites, "_check_can_load", made.can_load)
     monkeypatch.setattr(program, "CGROUP_ROOT", made.path("/sys/fs/cgroup"))
     monkeypatch.setattr(program, "object_path", lambda: made.path("/enforcer.bpf.o"))
     return made

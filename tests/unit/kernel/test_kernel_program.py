@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.kernel import abi, program
-from enforcer.kernel.program import MARKS, StalePins, load, object_digest, remove_pins
+from enforcer.kernel.program import TRACING_PROGRAMS, StalePins, load, object_digest, remove_pins
 from tools.packaging import bpf
 
 
@@ -18,7 +18,11 @@ def pins(tmp_path: Path, object_file: Path) -> Path:
     """Directories as the loader makes them, for the object as it is, with plain files for pins."""
     place = tmp_path / "enforcer"
     (place / f"object-{object_digest(object_file)[:32]}").mkdir(parents=True)
-    for kind, names in {"maps": ("guard",), "links": (*MARKS, "x"), "programs": (*MARKS, "x")}.items():
+    for kind, names in {
+        "maps": ("guard",),
+        "links": (*TRACING_PROGRAMS, "x"),
+        "programs": (*TRACING_PROGRAMS, "x"),
+    }.items():
         (place / kind).mkdir()
         for name in names:
             (place / kind / name).touch()

@@ -37,14 +37,14 @@ LOGS = {
 
 @pytest.mark.parametrize("log", LOGS, ids=list(LOGS.values()))
 def test_the_reason_is_found_in_the_log(log: str) -> None:
-    assert load_log.reason(f"libbpf: loading object\n{log}libbpf: failed to load object\n") == LOGS[log]
+    assert load_log.find_reason(f"libbpf: loading object\n{log}libbpf: failed to load object\n") == LOGS[log]
 
 
 def test_pieces_of_logs_give_at_most_one_line() -> None:
     chance = random.Random(1)
     for _ in range(500):
         pieces = [log[chance.randrange(20) : chance.randrange(300)] for log in chance.choices(list(LOGS), k=3)]
-        assert "\n" not in load_log.reason("".join(pieces))
+        assert "\n" not in load_log.find_reason("".join(pieces))
 
 
 def test_the_end_of_a_long_message_of_libbpf_is_kept() -> None:
@@ -55,7 +55,7 @@ def test_the_end_of_a_long_message_of_libbpf_is_kept() -> None:
 def test_the_debug_messages_of_libbpf_are_not_formatted(object_file: Path) -> None:
     lib = library()
     lib.take_log()
-    lib.call("bpf_object__close", lib.pointer("bpf_object__open_file", bytes(object_file), None, what="open"))
+    lib.call("bpf_object__close", lib.call_pointer("bpf_object__open_file", bytes(object_file), None, what="open"))
     assert lib.take_log().count("\n") < 10
 
 
@@ -69,7 +69,7 @@ def test_the_debug_messages_of_libbpf_are_not_formatted(object_file: Path) -> No
 def test_a_trial_that_cannot_be_made_does_not_pass_and_says_why(missing: Prerequisite, said: str) -> None:
     (row,) = trial.check([missing])
     assert (row.ok, row.sentence) == (False, f"not tried: {said}")
-    assert trial.gaps([row]) == []
+    assert trial.protection_gaps([row]) == []
 
 
 def test_the_object_is_tried_before_the_boot_option_is_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -82,11 +82,11 @@ def test_the_object_is_tried_before_the_boot_option_is_set(tmp_path: Path, monke
 def test_a_kernel_without_unique_mount_ids_leaves_a_gap(object_file: Path, tmp_path: Path) -> None:
     command = ["clang", "-g", "-target", "bpf", "-xc", "-c", "-", "-o", tmp_path / "btf.o"]
     subprocess.run(command, input="struct mount { int mnt, mnt_id; } one;", text=True, check=True)
-    assert protection.gap(object_file, tmp_path / "btf.o") == (
+    assert protection.describe_gap(object_file, tmp_path / "btf.o") == (
         "the upcall mount is not protected from umount: the kernel lacks the field mnt_id_unique of struct mount"
     )
 
 
-def test_so_does_a_statx_that_does_not_tell_them(object_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_so_does_a_statx_that_does_not_report_them(object_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protection, "_STATX_MNT_ID_UNIQUE", 1 << 30)  # no kernel knows this bit
-    assert protection.gap(object_file, object_file).endswith("the kernel lacks STATX_MNT_ID_UNIQUE")
+    assert protection.describe_gap(object_file, object_file).endswith("the kernel lacks STATX_MNT_ID_UNIQUE")

@@ -174,14 +174,14 @@ def test_without_a_known_boot_loader_the_option_is_still_named(tmp_path: Path) -
     assert OPTION in tree.change().remedy and not tree.change().commands
 
 
-def test_any_command_line_keeps_its_other_words(tmp_path: Path) -> None:
+def test_any_command_line_keeps_its_other_arguments(tmp_path: Path) -> None:
     tree, chance = Tree(tmp_path, "systemd-boot"), random.Random(1)
     pool = ["ro", "lsm=a,b", "lsm=", "x.lsm=1", "lsm.debug", "a=&/\\1", "b='c'", "é", "lsm=bpf"]
     for _ in range(30):
         words = ["root=x", *chance.choices(pool, k=5)]
         chance.shuffle(words)
         tree.write({CMDLINE: "".join(word + chance.choice([" ", "\t", "\n", "\r\n"]) for word in words)})
-        tree.type([kernel_line.set_in_line(tmp_path / CMDLINE, OPTION)] * 2)
+        tree.type([kernel_line.set_option_command(tmp_path / CMDLINE, OPTION)] * 2)
         found = (tmp_path / CMDLINE).read_text().split()
         found.remove(OPTION)
         assert found == [word for word in words if not word.startswith("lsm=")]

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from enforcer.linux.dbus import CallFailed, Connection
+from enforcer.linux.dbus import CallFailed, DbusConnection
 
 OK = b"OK 0123\r\n"
 RETURN, ERROR, SIGNAL = 2, 3, 4
@@ -113,7 +113,7 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ask:
             thread = threading.Thread(target=serve, args=(server, pieces, hangs))
             thread.start()
             try:
-                with contextlib.closing(Connection("bus", 0.05 if hangs else 60, direct=True)) as connection:
+                with contextlib.closing(DbusConnection("bus", 0.05 if hangs else 60, direct=True)) as connection:
                     return connection.call("org.example", "/", "org.example.Ask")
             finally:
                 thread.join()

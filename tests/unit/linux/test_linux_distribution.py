@@ -32,15 +32,15 @@ ZYPPER = "zypper install libbpf1 python3-bcc"
     ],
 )
 @pytest.mark.parametrize("place", ["etc", "usr/lib"])
-def test_each_system_gets_its_own_words(tmp_path: Path, place: str, text: str, install: str, kernel: str) -> None:
+def test_each_system_gets_its_own_wording(tmp_path: Path, place: str, text: str, install: str, kernel: str) -> None:
     (tmp_path / place).mkdir(parents=True)
     (tmp_path / place / "os-release").write_text(text)
     found = distribution.read(tmp_path)
-    assert found.install("libbpf1", "python3-bpfcc") == install and kernel in found.newer_kernel()
+    assert found.install_command("libbpf1", "python3-bpfcc") == install and kernel in found.newer_kernel_hint()
 
 
 def test_proxmox_gets_its_own_kernel_although_it_calls_itself_debian(tmp_path: Path) -> None:
     (tmp_path / "etc/pve").mkdir(parents=True)
     (tmp_path / "etc/os-release").write_text(BOOKWORM)
-    said = distribution.read(tmp_path).newer_kernel()
+    said = distribution.read(tmp_path).newer_kernel_hint()
     assert "apt install proxmox-kernel-6.14" in said and "backports" not in said

@@ -39,7 +39,7 @@ def test_the_taker_starts_after_the_holder_is_silent(
     assume(not d.problem())
     silent_after_s = (d.silent_ns(t0) - t0) / SECOND_NS / rate
     taken_after_s = delay_s + d.ttl_s + slack_s + seen_after_s + d.taker_waits_ns() / SECOND_NS
-    worst_s = d.worst_takeover_s(slack_s, looks_every_s=seen_after_s)
+    worst_s = d.worst_takeover_s(slack_s, read_interval_s=seen_after_s)
     assert silent_after_s < taken_after_s <= delay_s + worst_s + ROUNDING_S
 
 
@@ -52,8 +52,8 @@ def test_a_renewal_counts_from_when_it_was_sent(d: Deadlines, before: int, sent:
 
 
 @pytest.mark.parametrize("at_most", [Deadlines(10, 3.16), Deadlines(30, 5, watchdog_s=10, cut_s=4.4)])
-def test_what_does_not_fit_is_told_in_one_sentence(at_most: Deadlines) -> None:
+def test_what_does_not_fit_is_reported_in_one_sentence(at_most: Deadlines) -> None:
     assert not at_most.problem()
     one_more = Deadlines(at_most.ttl_s, at_most.renew_s + 0.1, at_most.watchdog_s, at_most.cut_s)
     assert "which is more than ttl" in one_more.problem() and "3 x renew" in one_more.problem()
-    assert not Deadlines(one_more.ttl_s, one_more.most_renew_s, one_more.watchdog_s, one_more.cut_s).problem()
+    assert not Deadlines(one_more.ttl_s, one_more.max_renew_s, one_more.watchdog_s, one_more.cut_s).problem()

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease_names import MOST_BYTES, name_of, resource_of
+from enforcer.model.lease_names import MAX_BYTES, name_of, resource_of
 from enforcer.storage.identity.names import lun_name
 from enforcer.util.errors import UsageError
 
-TYPED = ("vip-web", "cron/backup", "Büro 2", "100%", "../../etc", "a'b\"c;$(d)", "-n", "日本", "x" * MOST_BYTES)
+TYPED = ("vip-web", "cron/backup", "Büro 2", "100%", "../../etc", "a'b\"c;$(d)", "-n", "日本", "x" * MAX_BYTES)
 
 
 @pytest.mark.parametrize("name", TYPED)
@@ -24,7 +24,7 @@ def test_what_people_type_comes_back_from_the_store_as_it_was(name: str) -> None
     assert resource.path == () and str(resource).isascii() and not set(str(resource)) & set(" /'\"\\$;")
 
 
-@given(st.text(min_size=1, max_size=MOST_BYTES))
+@given(st.text(min_size=1, max_size=MAX_BYTES))
 def test_a_name_is_refused_or_is_one_resource(name: str) -> None:
     try:
         resource = resource_of(name)
@@ -48,7 +48,7 @@ def test_names_that_look_alike_are_one_lease() -> None:
         ("a\u200bb", "cannot be seen"),
         ("\x1b[31m", "cannot be seen"),
         ("a\udcff", "not UTF-8"),
-        ("x" * (MOST_BYTES + 1), "65 bytes long, and 64 is the most"),
+        ("x" * (MAX_BYTES + 1), "65 bytes long, and 64 is the most"),
         ("x" * 4096, "4096 bytes long"),
     ],
 )

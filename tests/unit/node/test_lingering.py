@@ -13,8 +13,8 @@ def test_only_a_thread_that_was_killed_and_has_not_ended_lingers(tmp_path):
         task = tmp_path / f"7/task/{tid}"
         task.mkdir(parents=True)
         (task / "status").write_text(f"Name:\tenforcerd\nState:\t{state} (x)\nSigPnd:\t{pending:016x}\n")
-    assert [task.name for task in lingering.threads(7, tmp_path)] == ["8"]
+    assert [task.name for task in lingering.killed_threads(7, tmp_path)] == ["8"]
 
 
 def test_a_living_process_and_one_that_is_gone_do_not(tmp_path):
-    assert not lingering.threads(os.getpid()) and not lingering.disks(7, tmp_path)
+    assert not lingering.killed_threads(os.getpid()) and not lingering.busy_disks(7, tmp_path)

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.cli.doctor.node_checks import machine_identity
+from enforcer.cli.doctor.node_checks import check_machine_identity
 from enforcer.model.lease import Holder
-from enforcer.node.machine import FILE, MOST_BOOTS, Machine, hardware_identity
+from enforcer.node.machine import FILE, MAX_BOOTS, Machine, hardware_identity
 
 UUID, OTHER = "4c4c4544-0051-3010-8057-b5c04f4e3432", "9d1b7c52-33f0-4c5e-9a34-5d0c7e1f2a90"
 PLACEHOLDERS = [
@@ -35,7 +35,7 @@ def hardware(place: Path, identity: str, source: str = "sys/class/dmi/id/product
 
 def boot(place: Path, boot_id: str, identity: str, name: str = "node-1") -> Machine:
     machine = Machine(Holder(name, boot_id, "s"), place, hardware(place / "root", identity))
-    machine.remember()
+    machine.record_boot()
     return machine
 
 
@@ -60,14 +60,14 @@ def test_a_placeholder_proves_nothing_and_doctor_says_so(tmp_path: Path, identit
     boot(tmp_path, "b1", identity)
     again = boot(tmp_path, "b2", identity, "db-1")
     assert again.holder.after == () and not again.former_names
-    check = machine_identity(tmp_path / "root")
+    check = check_machine_identity(tmp_path / "root")
     assert check.ok and check.remedy and "does not free" in check.sentence
 
 
 def test_a_machine_without_dmi_is_known_by_its_device_tree(tmp_path: Path) -> None:
     assert hardware_identity(tmp_path) == ""
     hardware(tmp_path, "10000000a3c9e14b\0", "sys/firmware/devicetree/base/serial-number")
-    assert hardware_identity(tmp_path) == "10000000a3c9e14b" and not machine_identity(tmp_path).remedy
+    assert hardware_identity(tmp_path) == "10000000a3c9e14b" and not check_machine_identity(tmp_path).remedy
 
 
 def test_a_new_name_in_the_same_boot_needs_no_hardware(tmp_path: Path) -> None:
@@ -77,11 +77,11 @@ def test_a_new_name_in_the_same_boot_needs_no_hardware(tmp_path: Path) -> None:
 
 def test_the_file_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.fsync", lambda _: None)
-    assert len([boot(tmp_path, f"b{number}", UUID) for number in range(MOST_BOOTS + 3)][-1].holder.after) == MOST_BOOTS
+    assert len([boot(tmp_path, f"b{number}", UUID) for number in range(MAX_BOOTS + 3)][-1].holder.after) == MAX_BOOTS
 
 
 @given(st.binary(max_size=40) | st.sampled_from([b"[]", b'{"boots": 1}', b'{"boots": [1]}', b'{"boots": [{}]}']))
-def test_a_damaged_file_proves_nothing_and_is_written_anew(tmp_path_factory: pytest.TempPathFactory, content: bytes):
+def test_a_damaged_file_proves_nothing_and_is_rewritten(tmp_path_factory: pytest.TempPathFactory, content: bytes):
     place = tmp_path_factory.mktemp("state")
     (place / FILE).write_bytes(content)
     assert boot(place, "b1", UUID).holder.after == ()

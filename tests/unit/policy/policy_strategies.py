@@ -10,7 +10,7 @@ from policy_samples import device
 
 from enforcer.model.disks.resource import Device, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.policy.engine import Facts
+from enforcer.policy.engine import PolicyFacts
 from enforcer.policy.rules import (
     RULE_USES,
     Defaults,
@@ -21,8 +21,8 @@ from enforcer.policy.rules import (
     Policy,
     Rule,
     RuleMode,
+    RuleSubject,
     RuleVerdict,
-    Subject,
     UidMask,
 )
 
@@ -41,7 +41,7 @@ _subject_masks = st.none() | _some_mask
 _fstypes = st.sampled_from([("ext4",), ("nfs",), ("nfs*", "tmpfs"), ("*",)])
 _transports = st.lists(st.sampled_from(["iscsi", "fc", "local"]), min_size=1, max_size=2).map(tuple)
 _subjects = st.builds(
-    Subject,
+    RuleSubject,
     unit=_subject_masks,
     exe=_subject_masks,
     comm=_subject_masks,
@@ -49,7 +49,7 @@ _subjects = st.builds(
 )
 _matches = st.one_of(  # one condition, or any number of them
     *(st.builds(Match, **{name: _masks}) for name in ("device", "source", "target")),
-    *(st.builds(Match, subject=st.builds(Subject, **{name: _some_mask})) for name in ("unit", "exe", "comm")),
+    *(st.builds(Match, subject=st.builds(RuleSubject, **{name: _some_mask})) for name in ("unit", "exe", "comm")),
     st.builds(Match, transport=_transports),
     st.builds(
         Match,
@@ -58,7 +58,7 @@ _matches = st.one_of(  # one condition, or any number of them
         fstype=st.just(()) | _fstypes,
         target=st.just(()) | _masks,
         source=st.just(()) | st.just(()) | _masks,
-        subject=st.just(Subject()) | _subjects,
+        subject=st.just(RuleSubject()) | _subjects,
     ),
 )
 _rules = st.builds(
@@ -138,7 +138,7 @@ def intents(draw: st.DrawFn) -> Intent:
 
 
 facts = st.builds(
-    Facts,
+    PolicyFacts,
     seen_by=st.sampled_from([frozenset(), frozenset({"n2"})]),
     unresolved=st.sampled_from(["", "", "u"]),
 )

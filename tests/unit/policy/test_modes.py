@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.model.disks.resource import Mode, UseKind
-from enforcer.policy.modes import ClusterFs, mode_of
+from enforcer.policy.modes import ClusterFs, lease_mode_of
 
 GFS2 = ClusterFs("gfs2", "dlm", "mg", "mg:lun11")
 NOLOCK = ClusterFs("gfs2", "", "mg", "mg:lun11")
@@ -29,7 +29,7 @@ MOUNT_OCFS2 = "/usr/sbin/mount.ocfs2"
     ],
 )
 def test_a_cluster_filesystem_is_shared(found: ClusterFs, options: dict[bytes, bytes]) -> None:
-    assert mode_of(UseKind.MOUNT, found.fstype, found, options) is Mode.CW
+    assert lease_mode_of(UseKind.MOUNT, found.fstype, found, options) is Mode.CW
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_a_cluster_filesystem_is_shared(found: ClusterFs, options: dict[bytes, b
 def test_what_takes_its_locks_away_is_exclusive(
     fstype: str, found: ClusterFs | None, options: dict[bytes, bytes] | None
 ) -> None:
-    assert mode_of(UseKind.MOUNT, fstype, found, options) is Mode.EX
+    assert lease_mode_of(UseKind.MOUNT, fstype, found, options) is Mode.EX
 
 
 @given(
@@ -62,5 +62,5 @@ def test_what_takes_its_locks_away_is_exclusive(
 )
 def test_no_other_use_is_shared_but_the_heartbeats_open(kind: UseKind, found: ClusterFs, program: str) -> None:
     heartbeat = kind is UseKind.WRITE_OPEN and found is OCFS2 and program == MOUNT_OCFS2
-    shared = mode_of(kind, found.fstype, found, {b"heartbeat": b"local"}, program) is Mode.CW
+    shared = lease_mode_of(kind, found.fstype, found, {b"heartbeat": b"local"}, program) is Mode.CW
     assert shared == heartbeat

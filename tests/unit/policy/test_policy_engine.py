@@ -11,8 +11,8 @@ from policy_samples import CALLER, LUN_A, LUN_B, device, intent, policy, rule
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Source
-from enforcer.policy.checks.loops import against_loops, decide_loop
-from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
+from enforcer.policy.checks.loops import decide_loop, loop_refusal_mode
+from enforcer.policy.engine import FstypeHandling, PolicyFacts, PolicyVerdict, decide, decide_guard, kernel_fstypes
 from enforcer.policy.match import NETWORK_LIKE
 from enforcer.policy.rules import (
     RULE_USES,
@@ -22,8 +22,8 @@ from enforcer.policy.rules import (
     Match,
     MultiAttached,
     RuleMode,
+    RuleSubject,
     RuleVerdict,
-    Subject,
     UidMask,
 )
 
@@ -45,7 +45,7 @@ class TestUnknownFacts:
     def test_an_unreadable_exe(self) -> None:
         unknown = replace(CALLER, exe="")
         for negate in (False, True):
-            mask = Subject(exe=Mask("/usr/bin/mount", negate))
+            mask = RuleSubject(exe=Mask("/usr/bin/mount", negate))
             enforce, off = policy(rule(match=Match(subject=mask))), policy(
                 rule("off", mode=RuleMode.OFF, match=Match(subject=mask)), rule("on")
             )  # grouped by meaning  # fmt: skip
@@ -53,7 +53,7 @@ class TestUnknownFacts:
             assert decide(off, intent(dev=device(LUN_A), caller=unknown)).rule == "on"
 
     def test_no_unit_is_a_fact_if_the_cgroup_is_known(self) -> None:
-        some = policy(rule(match=Match(subject=Subject(unit=Mask("b.service")))))
+        some = policy(rule(match=Match(subject=RuleSubject(unit=Mask("b.service")))))
         none = replace(CALLER, unit="")
         assert decide(some, intent(dev=device(LUN_A), caller=none)).action is PolicyVerdict.PERMIT
         assert decide(some, intent(dev=device(LUN_A), caller=replace(none, cgroup=""))).action is PolicyVerdict.LEASE
@@ -64,9 +64,9 @@ class TestUnknownFacts:
             rule("off", mode=RuleMode.OFF, match=Match(device=("a",))), rule("on", match=Match(device=("b",)))
         )
         assert decide(some, intent(dev=volume)).rule == "on"
-        assert guards(some, volume).guarded
+        assert decide_guard(some, volume).guarded
         assert decide(some, intent(dev=device(LUN_A))).rule == "off"
-        assert not guards(some, device(LUN_A)).guarded
+        assert not decide_guard(some, device(LUN_A)).guarded
 
     def test_the_strictest_of_those_that_may_match(self) -> None:
         some = policy(
@@ -83,15 +83,17 @@ def test_first_match_decides() -> None:
     some = policy(rule("one", mode=RuleMode.AUDIT), rule("two"))
     assert decide(some, intent(dev=device(LUN_A))).rule == "one"
     assert decide(some, intent(dev=device(LUN_A))).mode is RuleMode.AUDIT
-    assert guards(some, device(LUN_A)).audit
+    assert decide_guard(some, device(LUN_A)).audit
 
 
-@pytest.mark.parametrize("narrow", [{"subject": Subject(uid=UidMask(0))}, {"target": ("/a",)}, {"fstype": ("xfs",)}])
+@pytest.mark.parametrize(
+    "narrow", [{"subject": RuleSubject(uid=UidMask(0))}, {"target": ("/a",)}, {"fstype": ("xfs",)}]
+)
 def test_an_exception_for_some_leaves_the_device_guarded_for_all(narrow: dict[str, object]) -> None:
     off = rule("off", mode=RuleMode.OFF, match=replace(Match(), **narrow))
-    guarding = guards(policy(off, rule("on")), device(LUN_A))
+    guarding = decide_guard(policy(off, rule("on")), device(LUN_A))
     assert (guarding.guarded, guarding.rule) == (True, "on")
-    assert not guards(policy(rule("off", mode=RuleMode.OFF), rule("on")), device(LUN_A)).guarded
+    assert not decide_guard(policy(rule("off", mode=RuleMode.OFF), rule("on")), device(LUN_A)).guarded
 
 
 def test_a_lun_names_what_lies_on_it() -> None:
@@ -104,10 +106,10 @@ def test_a_lun_names_what_lies_on_it() -> None:
 def test_system_devices() -> None:
     root = device(LUN_A, system="holds /usr")
     for some in (policy(rule(verdict=RuleVerdict.REFUSE)), policy(implicit=Implicit.REFUSE)):
-        decision = decide(some, intent(dev=root), Facts(frozenset({"n2"}), "x"))
+        decision = decide(some, intent(dev=root), PolicyFacts(frozenset({"n2"}), "x"))
         assert (decision.action, decision.source) == (PolicyVerdict.PERMIT, Source.SYSTEM)
         assert "holds /usr" in decision.reason
-        assert not guards(some, root, Facts(frozenset({"n2"}))).guarded
+        assert not decide_guard(some, root, PolicyFacts(frozenset({"n2"}))).guarded
 
 
 def test_problem_devices_are_refused_by_name() -> None:
@@ -118,11 +120,11 @@ def test_problem_devices_are_refused_by_name() -> None:
     assert "too many layers" in decision.reason
     unnamed = decide(policy(), intent(dev=broken))
     assert (unnamed.action, unnamed.default) == (PolicyVerdict.REFUSE, "unknown"), "a rule may mean this very LUN"
-    assert guards(policy(), broken).guarded
+    assert decide_guard(policy(), broken).guarded
     assert decide(policy(unknown=Implicit.PERMIT), intent(dev=broken)).action is PolicyVerdict.PERMIT
-    multi = Facts(frozenset({"n2"}))
+    multi = PolicyFacts(frozenset({"n2"}))
     assert decide(policy(multi_attached=MultiAttached.LEASE), intent(dev=broken), multi).action is PolicyVerdict.REFUSE
-    assert guards(policy(), broken, multi).guarded
+    assert decide_guard(policy(), broken, multi).guarded
 
 
 @pytest.mark.parametrize(
@@ -136,11 +138,13 @@ def test_problem_devices_are_refused_by_name() -> None:
 )
 def test_multi_attached(default: MultiAttached, action: PolicyVerdict, mode: RuleMode) -> None:
     some = policy(multi_attached=default)
-    decision = decide(some, intent(dev=device(LUN_A)), Facts(frozenset({"n3", "n2"})))
+    decision = decide(some, intent(dev=device(LUN_A)), PolicyFacts(frozenset({"n3", "n2"})))
     assert (decision.action, decision.mode, decision.default) == (action, mode, "multi_attached")
     assert "n2, n3 see it" in decision.reason
     assert decision.generation == 3
-    assert guards(some, device(LUN_A), Facts(frozenset({"n2"}))).guarded is (action is not PolicyVerdict.PERMIT)
+    assert decide_guard(some, device(LUN_A), PolicyFacts(frozenset({"n2"}))).guarded is (
+        action is not PolicyVerdict.PERMIT
+    )
 
 
 @pytest.mark.parametrize(
@@ -148,7 +152,7 @@ def test_multi_attached(default: MultiAttached, action: PolicyVerdict, mode: Rul
     [(None, "", None), (True, "", True), (False, "", False), (False, "n2", True), (None, "n2", True)],
 )
 def test_a_fact_beats_a_statement(stated: bool | None, seen: str, expected: bool | None) -> None:
-    facts = Facts(frozenset({seen} - {""}))
+    facts = PolicyFacts(frozenset({seen} - {""}))
     assert decide(policy(rule(multi_attached=stated)), intent(dev=device(LUN_A)), facts).multi_attached is expected
 
 
@@ -157,7 +161,7 @@ def test_implicit_deny() -> None:
     for dev in (device(LUN_A), device(name="loop0")):
         decision = decide(some, intent(dev=dev))
         assert (decision.action, decision.errno, decision.default) == (PolicyVerdict.REFUSE, errno.EPERM, "implicit")
-        assert guards(some, dev).guarded
+        assert decide_guard(some, dev).guarded
     assert decide(some, intent(fstype="proc")).action is PolicyVerdict.PERMIT  # as in the kernel's table
 
 
@@ -167,7 +171,7 @@ def test_without_a_lun_there_is_nothing_to_lease() -> None:
     assert decide(policy(rule(match=Match(device=("loop0",)))), intent(dev=loop)).default == "implicit"
     named = policy(rule(match=Match(device=("loop0",)), verdict=RuleVerdict.REFUSE))
     assert decide(named, intent(dev=loop)).action is PolicyVerdict.REFUSE
-    assert guards(named, loop).guarded
+    assert decide_guard(named, loop).guarded
 
 
 def test_a_device_that_nobody_described() -> None:
@@ -184,13 +188,13 @@ def test_multipath_tables_pass_and_multipath_maps_are_guarded() -> None:
     assert decide(some, intent(UseKind.DM_LOAD, carrier, fstype="multipath")).action is PolicyVerdict.PERMIT
     for kind in RULE_USES:
         assert decide(some, intent(kind, carrier, fstype="linear")).action is PolicyVerdict.LEASE
-    assert guards(some, carrier).guarded
+    assert decide_guard(some, carrier).guarded
 
 
 def test_umount_is_never_refused() -> None:
     some = policy(rule(on=frozenset(UseKind), verdict=RuleVerdict.REFUSE), implicit=Implicit.REFUSE)
     assert (
-        decide(some, intent(UseKind.UMOUNT, device(LUN_A)), Facts(frozenset({"n2"}), "x")).action
+        decide(some, intent(UseKind.UMOUNT, device(LUN_A)), PolicyFacts(frozenset({"n2"}), "x")).action
         is PolicyVerdict.PERMIT
     )
 
@@ -200,7 +204,7 @@ class TestTypesWithoutDevice:
 
     def test_a_catch_all_does_not_name_them(self) -> None:
         assert decide(policy(rule()), self.nfs).action is PolicyVerdict.PERMIT
-        assert set(kernel_fstypes(policy(rule()), ["proc"]).values()) == {FsHandling.PERMIT}
+        assert set(kernel_fstypes(policy(rule()), ["proc"]).values()) == {FstypeHandling.PERMIT}
 
     def test_by_type_and_by_source(self) -> None:
         for match in (
@@ -211,7 +215,7 @@ class TestTypesWithoutDevice:
             for verdict in RuleVerdict:
                 some = policy(rule(on=frozenset({UseKind.MOUNT}), match=match, verdict=verdict))
                 assert decide(some, self.nfs).action is PolicyVerdict.REFUSE
-                assert kernel_fstypes(some, [])["nfs"] is FsHandling.ASK_REFUSE_DEAD
+                assert kernel_fstypes(some, [])["nfs"] is FstypeHandling.ASK_REFUSE_DEAD
                 assert decide(some, intent(dev=device(LUN_A))).action is PolicyVerdict.PERMIT
         other = policy(rule(on=frozenset({UseKind.MOUNT}), match=Match(source=("g:*",))))
         assert decide(other, self.nfs).action is PolicyVerdict.PERMIT
@@ -224,17 +228,17 @@ class TestTypesWithoutDevice:
         assert decide(some, long).action is PolicyVerdict.REFUSE
 
     def test_handling(self) -> None:
-        def handling(mode: RuleMode, **defaults: object) -> FsHandling:
+        def handling(mode: RuleMode, **defaults: object) -> FstypeHandling:
             some = policy(rule(mode=mode, match=Match(fstype=("tmpfs",))), **defaults)
             table = kernel_fstypes(some, {"tmpfs", "proc"})
-            assert table["proc"] is FsHandling.PERMIT
+            assert table["proc"] is FstypeHandling.PERMIT
             assert set(table) == NETWORK_LIKE | {"tmpfs", "proc"}
             return table["tmpfs"]
 
-        assert handling(RuleMode.ENFORCE) is FsHandling.ASK_REFUSE_DEAD
-        assert handling(RuleMode.AUDIT) is FsHandling.ASK
-        assert handling(RuleMode.OFF) is FsHandling.PERMIT
-        assert handling(RuleMode.AUDIT, on_daemon_dead=FailMode.REFUSE) is FsHandling.ASK_REFUSE_DEAD
+        assert handling(RuleMode.ENFORCE) is FstypeHandling.ASK_REFUSE_DEAD
+        assert handling(RuleMode.AUDIT) is FstypeHandling.ASK
+        assert handling(RuleMode.OFF) is FstypeHandling.PERMIT
+        assert handling(RuleMode.AUDIT, on_daemon_dead=FailMode.REFUSE) is FstypeHandling.ASK_REFUSE_DEAD
 
     def test_an_off_rule_before(self) -> None:
         off, on = (
@@ -242,29 +246,29 @@ class TestTypesWithoutDevice:
             rule(match=Match(fstype=("nfs*",))),
         )
         table = kernel_fstypes(policy(off, on), [])
-        assert (table["nfs"], table["nfs4"]) == (FsHandling.PERMIT, FsHandling.ASK_REFUSE_DEAD)
-        narrow = replace(off, match=replace(off.match, subject=Subject(uid=UidMask(0))))
-        assert kernel_fstypes(policy(narrow, on), [])["nfs"] is FsHandling.ASK_REFUSE_DEAD
+        assert (table["nfs"], table["nfs4"]) == (FstypeHandling.PERMIT, FstypeHandling.ASK_REFUSE_DEAD)
+        narrow = replace(off, match=replace(off.match, subject=RuleSubject(uid=UidMask(0))))
+        assert kernel_fstypes(policy(narrow, on), [])["nfs"] is FstypeHandling.ASK_REFUSE_DEAD
 
 
 class TestLoopFollowsWriteOpen:
     WRITING = frozenset(RULE_USES) - {UseKind.LOOP}
-    SHARED = Facts(frozenset({"node-2"}))
+    SHARED = PolicyFacts(frozenset({"node-2"}))
 
     @pytest.mark.parametrize("mode", [RuleMode.AUDIT, RuleMode.ENFORCE])
     @pytest.mark.parametrize("later", [(), (rule("all", verdict=RuleVerdict.REFUSE),)])
     def test_the_rule_guards_its_disk_itself(self, mode, later) -> None:
         some = policy(rule("san", on=self.WRITING, mode=mode), *later)
-        guarding = guards(some, device(LUN_A), self.SHARED)
+        guarding = decide_guard(some, device(LUN_A), self.SHARED)
         assert (guarding.rule, guarding.audit) == ("san", mode is RuleMode.AUDIT)
-        assert against_loops(some, device(LUN_A)) is RuleMode.OFF
+        assert loop_refusal_mode(some, device(LUN_A)) is RuleMode.OFF
 
     def test_mode_off_exempts_only_what_it_lists(self) -> None:
-        assert guards(policy(rule(on=self.WRITING, mode=RuleMode.OFF)), device(LUN_A), self.SHARED).guarded
+        assert decide_guard(policy(rule(on=self.WRITING, mode=RuleMode.OFF)), device(LUN_A), self.SHARED).guarded
 
     def test_a_later_rule_takes_no_exempt_disk_by_a_loop_that_it_does_not_list(self) -> None:
         some = policy(rule("sbd", on=self.WRITING, mode=RuleMode.OFF), rule("san", on=self.WRITING))
-        assert not guards(some, device(LUN_A)).guarded
+        assert not decide_guard(some, device(LUN_A)).guarded
         assert decide(some, intent(UseKind.LOOP, device(LUN_A))).action is PolicyVerdict.PERMIT
 
     def test_a_rule_against_writing_opens_refuses_no_read_only_loop_device(self) -> None:

@@ -13,11 +13,11 @@ from policy_strategies import devices, facts, intents, policies
 
 from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.intent import Intent
-from enforcer.policy.checks.loops import against_loops, decide_loop
-from enforcer.policy.engine import Facts, decide, guards, kernel_fstypes
-from enforcer.policy.index import Known, RuleIndex
-from enforcer.policy.match import Answer, match_rule, rules_about
-from enforcer.policy.rules import Match, Policy, Rule, only_recording
+from enforcer.policy.checks.loops import decide_loop, loop_refusal_mode
+from enforcer.policy.engine import PolicyFacts, decide, decide_guard, kernel_fstypes
+from enforcer.policy.index import KnownValues, RuleIndex
+from enforcer.policy.match import MatchResult, candidate_rules, match_rule
+from enforcer.policy.rules import Match, Policy, Rule, as_audit_only
 
 thorough = settings(max_examples=2 * settings.default.max_examples)
 
@@ -29,7 +29,7 @@ class EveryRule(RuleIndex):
         super().__init__(rules)
         self.rules = rules
 
-    def about(self, known: Known) -> list[Rule]:
+    def candidates(self, known: KnownValues) -> list[Rule]:
         return list(self.rules)
 
 
@@ -49,16 +49,16 @@ def one_by_one(some: Policy) -> Policy:
 @given(policies, intents())
 def test_a_rule_is_left_out_only_if_it_does_not_match_or_repeats_an_earlier_one(some: Policy, asked: Intent) -> None:
     rules = [replace(each, id=str(place)) for place, each in enumerate(some.rules)]
-    asks = [int(each.id) for each in rules_about(Policy(tuple(rules)), asked)]
+    asks = [int(each.id) for each in candidate_rules(Policy(tuple(rules)), asked)]
     says = [(match_rule(each, asked), each.mode, each.verdict, each.multi_attached) for each in rules]
     assert asks == sorted(set(asks))
     for place in set(range(len(rules))) - set(asks):
-        assert says[place][0] is Answer.NO or says[place] in [says[earlier] for earlier in asks if earlier < place]
+        assert says[place][0] is MatchResult.NO or says[place] in [says[earlier] for earlier in asks if earlier < place]
 
 
 @thorough
 @given(policies, intents(), facts)
-def test_a_decision_is_the_one_that_asking_every_rule_gives(some: Policy, asked: Intent, known: Facts) -> None:
+def test_a_decision_is_the_one_that_asking_every_rule_gives(some: Policy, asked: Intent, known: PolicyFacts) -> None:
     assert decide(some, asked, known) == decide(one_by_one(some), asked, known)
     if asked.device is not None:
         assert decide_loop(some, asked) == decide_loop(one_by_one(some), asked)
@@ -66,13 +66,13 @@ def test_a_decision_is_the_one_that_asking_every_rule_gives(some: Policy, asked:
 
 @thorough
 @given(policies, devices(), facts)
-def test_so_is_what_the_kernel_is_told_of_a_device(some: Policy, dev: Device, known: Facts) -> None:
-    assert guards(some, dev, known) == guards(one_by_one(some), dev, known)
-    assert against_loops(some, dev) is against_loops(one_by_one(some), dev)
+def test_so_is_what_is_sent_to_the_kernel_for_a_device(some: Policy, dev: Device, known: PolicyFacts) -> None:
+    assert decide_guard(some, dev, known) == decide_guard(one_by_one(some), dev, known)
+    assert loop_refusal_mode(some, dev) is loop_refusal_mode(one_by_one(some), dev)
 
 
 @given(policies)
-def test_so_is_what_the_kernel_is_told_of_types(some: Policy) -> None:
+def test_so_is_what_is_sent_to_the_kernel_for_types(some: Policy) -> None:
     types = ["", "ext4", "tmpfs", "proc"]
     assert kernel_fstypes(some, types) == kernel_fstypes(one_by_one(some), types)
 
@@ -82,13 +82,13 @@ def test_every_copy_of_a_policy_answers_as_it_does_and_is_equal() -> None:
     lun = device(ResourceId("wwn-a"))
     for other in (copy.copy(some), copy.deepcopy(some), pickle.loads(pickle.dumps(some)), replace(some)):
         assert other == some and hash(other) == hash(some)
-        assert guards(other, lun) == guards(some, lun)
+        assert decide_guard(other, lun) == decide_guard(some, lun)
         assert other.rule("b") == some.rules[1] and other.rule("c") is None
 
 
 def test_a_policy_with_other_rules_goes_by_these() -> None:
     some = policy(rule("a", match=Match(device=("wwn-a",))))
     lun = device(ResourceId("wwn-a"))
-    assert guards(some, lun).guarded
-    assert not guards(replace(some, rules=(), digest=""), lun).guarded
-    assert guards(only_recording(some), lun).audit
+    assert decide_guard(some, lun).guarded
+    assert not decide_guard(replace(some, rules=(), digest=""), lun).guarded
+    assert decide_guard(as_audit_only(some), lun).audit

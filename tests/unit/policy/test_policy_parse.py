@@ -17,7 +17,7 @@ from enforcer import settings
 from enforcer.model.disks.resource import UseKind
 from enforcer.policy.checks.cases import load_cases
 from enforcer.policy.fields import parse_duration, show_duration
-from enforcer.policy.message import FIELDS, problem_of, render
+from enforcer.policy.message import FIELDS, render, template_problem
 from enforcer.policy.parse import PolicyErrors, load, parse, with_generation
 from enforcer.policy.rules import FailMode, Implicit, Mask, MultiAttached, RuleMode, RuleVerdict, UidMask
 from enforcer.util.errors import BadConfiguration, Exit
@@ -84,14 +84,14 @@ def test_what_is_left_out() -> None:
         errno.EBUSY,
         0,
     )
-    assert rule.match.subject.empty
+    assert rule.match.subject.is_empty
     assert rule.multi_attached is None
 
 
 def test_any_is_no_condition_but_any_source_is_one() -> None:
     match = parse(RULE + 'match = { device = ["x", "*"], subject = { exe = "*" } }').rules[0].match
     assert match.device == ()
-    assert match.subject.empty
+    assert match.subject.is_empty
     assert parse(RULE + 'match = { source = "*" }').rules[0].match.source == ("*",)
 
 
@@ -262,7 +262,7 @@ def test_wrong_types_raise_only_policy_errors(rules: list[dict[str, object]]) ->
 
 
 def test_messages() -> None:
-    assert problem_of("".join(f"{{{name}}}" for name in FIELDS)) is None
+    assert template_problem("".join(f"{{{name}}}" for name in FIELDS)) is None
     assert (
         render("{device}: {{{holder}}} {since}", {"device": "{node}", "holder": "n1", "since": ""}) == "{node}: {n1} ?"
     )

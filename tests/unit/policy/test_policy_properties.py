@@ -11,8 +11,8 @@ from policy_samples import LUN_A, LUN_B, device
 
 from enforcer.model.disks.resource import Device, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.policy.checks.loops import against_loops, decide_loop
-from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
+from enforcer.policy.checks.loops import decide_loop, loop_refusal_mode
+from enforcer.policy.engine import FstypeHandling, PolicyFacts, PolicyVerdict, decide, decide_guard, kernel_fstypes
 from enforcer.policy.masks import covers
 from enforcer.policy.rules import (
     RULE_USES,
@@ -25,14 +25,14 @@ from enforcer.policy.rules import (
     Policy,
     Rule,
     RuleMode,
+    RuleSubject,
     RuleVerdict,
-    Subject,
     UidMask,
 )
 
 _globs = st.lists(st.sampled_from(["a", "b", "a*", "vg", "x"]), max_size=2).map(tuple)
 _subjects = st.builds(
-    Subject,
+    RuleSubject,
     unit=st.none() | st.builds(Mask, st.sampled_from(["a.service", "*.scope"]), st.booleans()),
     uid=st.none() | st.builds(UidMask, st.integers(0, 1), st.booleans()),
     exe=st.none() | st.builds(Mask, st.just("/bin/a"), st.booleans()),
@@ -43,7 +43,7 @@ _matches = st.builds(
     fstype=st.sampled_from([(), ("ext4",), ("nfs",), ("nfs*", "tmpfs")]),
     target=st.sampled_from([(), ("/a",)]),
     source=st.sampled_from([(), (), ("f:*",)]),
-    subject=st.just(Subject()) | _subjects,
+    subject=st.just(RuleSubject()) | _subjects,
 )
 _rules = st.builds(
     Rule,
@@ -97,7 +97,7 @@ _intents = st.builds(
     target=st.sampled_from(["", "/a", "/b"]),
 )
 _facts = st.builds(
-    Facts,
+    PolicyFacts,
     seen_by=st.sampled_from([frozenset(), frozenset({"n2"})]),
     unresolved=st.sampled_from(["", "", "u"]),
 )
@@ -107,9 +107,9 @@ thorough = settings(max_examples=3 * settings.default.max_examples)  # policies 
 
 @thorough
 @given(_policies, _intents, _devices(), _facts)
-def test_what_could_be_refused_is_guarded(some: Policy, asked: Intent, dev: Device, facts: Facts) -> None:
+def test_what_could_be_refused_is_guarded(some: Policy, asked: Intent, dev: Device, facts: PolicyFacts) -> None:
     decision = decide(some, replace(asked, device=dev, dev=dev.dev), facts)
-    guarding = guards(some, dev, facts)
+    guarding = decide_guard(some, dev, facts)
     if decision.action is not PolicyVerdict.PERMIT:
         assert guarding.guarded
         assert decision.errno > 0
@@ -130,15 +130,15 @@ def test_types_that_the_kernel_passes_are_passed_here(some: Policy, asked: Inten
     decision = decide(some, replace(asked, kind=UseKind.MOUNT))
     handling = kernel_fstypes(some, ["tmpfs", "ext4", "multipath", ""])[asked.fstype]
     if decision.action is not PolicyVerdict.PERMIT:
-        assert handling is not FsHandling.PERMIT
+        assert handling is not FstypeHandling.PERMIT
         if decision.mode is RuleMode.ENFORCE:
-            assert handling is FsHandling.ASK_REFUSE_DEAD
+            assert handling is FstypeHandling.ASK_REFUSE_DEAD
 
 
 @thorough
 @given(_policies, _intents, _devices(), _facts, st.sampled_from(["target", "fstype", "exe"]))
 def test_hiding_a_fact_makes_nothing_looser(
-    some: Policy, asked: Intent, dev: Device, facts: Facts, hidden: str
+    some: Policy, asked: Intent, dev: Device, facts: PolicyFacts, hidden: str
 ) -> None:
     asked = replace(asked, device=dev, dev=dev.dev)
     if hidden == "exe":
@@ -158,7 +158,7 @@ def test_covers_is_right_when_it_says_yes(wide: str, narrow: str, text: str) -> 
 @given(_policies, _intents, _devices())
 def test_the_gate_asks_about_every_loop_device_that_could_be_refused(some: Policy, asked: Intent, dev: Device) -> None:
     decision = decide_loop(some, replace(asked, kind=UseKind.LOOP, device=dev, dev=dev.dev))
-    told = against_loops(some, dev)
+    told = loop_refusal_mode(some, dev)
     if decision.action is PolicyVerdict.REFUSE:
         assert told is RuleMode.ENFORCE or told is decision.mode
-        assert guards(some, dev).guarded
+        assert decide_guard(some, dev).guarded

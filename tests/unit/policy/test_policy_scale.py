@@ -13,10 +13,10 @@ from policy_samples import CALLER, device, intent
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Intent
-from enforcer.policy.checks.fits import Disks, hold_against
+from enforcer.policy.checks.fits import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import lint
-from enforcer.policy.checks.loops import against_loops
-from enforcer.policy.engine import FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
+from enforcer.policy.checks.loops import loop_refusal_mode
+from enforcer.policy.engine import FstypeHandling, PolicyVerdict, decide, decide_guard, kernel_fstypes
 from enforcer.policy.parse import parse
 from enforcer.policy.rules import Policy
 
@@ -109,13 +109,17 @@ def test_nor_with_many_exports_of_a_file_server() -> None:
 
 
 @pytest.mark.parametrize("what", ["a disk", "disks that begin alike", "a mount point", "a unit"])
-def test_neither_does_what_the_kernel_is_told(what: str) -> None:
+def test_neither_does_what_is_sent_to_the_kernel(what: str) -> None:
     """Whoever may come to use the disk, so most conditions are open."""
 
     def tell(rules: int) -> Callable[[], object]:
         some, last_disk = parse(text(rules, CONDITIONS[what])), disk(rules - 1)
-        assert guards(some, last_disk).guarded
-        return lambda: (guards(some, last_disk), against_loops(some, last_disk), kernel_fstypes(some, ["tmpfs"]))
+        assert decide_guard(some, last_disk).guarded
+        return lambda: (
+            decide_guard(some, last_disk),
+            loop_refusal_mode(some, last_disk),
+            kernel_fstypes(some, ["tmpfs"]),
+        )
 
     assert calls(tell(200)) < NOTHING_MORE * calls(tell(4))
 
@@ -131,7 +135,7 @@ def test_a_mount_whose_target_is_not_known_yet_meets_many_rules_at_once() -> Non
 @pytest.mark.parametrize("what", CONDITIONS)
 def test_reading_and_checking_a_policy_grow_with_the_number_of_rules(what: str) -> None:
     def check(some: Policy, disks: int) -> object:
-        return lint(some), hold_against(some, Disks(tuple(map(disk, range(disks)))))
+        return lint(some), check_against_disks(some, KnownDisks(tuple(map(disk, range(disks)))))
 
     small, large = (text(rules, CONDITIONS[what]) for rules in (20, 200))
     assert calls(lambda: parse(large)) < TENFOLD * calls(lambda: parse(small))
@@ -141,5 +145,5 @@ def test_reading_and_checking_a_policy_grow_with_the_number_of_rules(what: str) 
 
 def test_types_that_no_rule_names_pass_with_many_rules_too() -> None:
     many = parse(text(200, CONDITIONS["a disk"]))
-    assert kernel_fstypes(many, ["tmpfs"])["tmpfs"] is FsHandling.PERMIT
+    assert kernel_fstypes(many, ["tmpfs"])["tmpfs"] is FstypeHandling.PERMIT
     assert decide(many, replace(intent(kind=UseKind.MOUNT), fstype="tmpfs")).action is PolicyVerdict.PERMIT

@@ -9,7 +9,7 @@ import pytest
 from policy_samples import device, intent, policy, rule
 
 from enforcer.model.disks.resource import ResourceId, UseKind
-from enforcer.policy.engine import NO_FACTS, Decision, Facts, PolicyVerdict, decide, guards, under_guard
+from enforcer.policy.engine import NO_FACTS, Decision, PolicyFacts, PolicyVerdict, apply_guard, decide, decide_guard
 from enforcer.policy.parse import load
 from enforcer.policy.rules import RULE_USES, Match, Policy, RuleMode
 
@@ -20,9 +20,9 @@ VDB = device(
 NAMED = Match(device=("/dev/vdb",))
 
 
-def judged(some: Policy, kind: UseKind = UseKind.MOUNT, facts: Facts = NO_FACTS) -> Decision:
+def judged(some: Policy, kind: UseKind = UseKind.MOUNT, facts: PolicyFacts = NO_FACTS) -> Decision:
     """What a caller hears, as the daemon decides it."""
-    return under_guard(decide(some, intent(kind, VDB), facts), guards(some, VDB, facts))
+    return apply_guard(decide(some, intent(kind, VDB), facts), decide_guard(some, VDB, facts))
 
 
 def test_a_rule_that_names_it_refuses_it_and_says_what_to_do() -> None:
@@ -50,7 +50,7 @@ def test_it_is_refused_for_every_use_if_a_rule_names_it_for_one(kind: UseKind) -
         ({"match": Match(device=("*",))}, NO_FACTS),
         ({"match": Match(device=("wwn-*", "/dev/*"))}, NO_FACTS),
         ({"match": NAMED, "multi_attached": False}, NO_FACTS),
-        ({"match": NAMED, "multi_attached": True}, Facts(alone=True)),
+        ({"match": NAMED, "multi_attached": True}, PolicyFacts(alone=True)),
     ],
     ids=[
         "no mask",
@@ -60,14 +60,14 @@ def test_it_is_refused_for_every_use_if_a_rule_names_it_for_one(kind: UseKind) -
         "a store for one node",
     ],
 )
-def test_a_disk_of_this_node_alone_is_leased_as_before(more: dict[str, object], facts: Facts) -> None:
+def test_a_disk_of_this_node_alone_is_leased_as_before(more: dict[str, object], facts: PolicyFacts) -> None:
     assert judged(policy(rule(**more)), facts=facts).action is PolicyVerdict.LEASE
 
 
 def test_the_shipped_policy_permits_it() -> None:
     shipped = load([SHIPPED])
     assert {judged(shipped, kind).action for kind in RULE_USES} == {PolicyVerdict.PERMIT}
-    assert not guards(shipped, VDB).guarded
+    assert not decide_guard(shipped, VDB).guarded
 
 
 def test_a_rule_that_only_records_does_not_make_another_one_refuse() -> None:
@@ -78,8 +78,10 @@ def test_a_rule_that_only_records_does_not_make_another_one_refuse() -> None:
     assert (recorded.action, recorded.mode) == (PolicyVerdict.REFUSE, RuleMode.AUDIT)
 
 
-def test_a_disk_whose_name_cannot_be_told_is_refused_where_no_rule_matches() -> None:
+def test_a_disk_whose_name_cannot_be_determined_is_refused_where_no_rule_matches() -> None:
     """A rule may mean it by the name that could not be found out."""
     disk = device(ResourceId("wwn-a"), problem="sda has not been read yet", unidentified="sda has not been read yet")
-    decision = decide(policy(rule(match=Match(device=("given-db",)))), intent(dev=disk), Facts(unresolved=disk.problem))
+    decision = decide(
+        policy(rule(match=Match(device=("given-db",)))), intent(dev=disk), PolicyFacts(unresolved=disk.problem)
+    )
     assert decision.action is PolicyVerdict.REFUSE and "has not been read yet" in decision.reason

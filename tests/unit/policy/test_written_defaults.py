@@ -64,7 +64,7 @@ def test_all_defaults_of_the_settings_together_change_nothing(kind: StoreKind, s
     assert (found, found.warnings) == (settings.parse(with_headers(written(kind, ()))), ())
 
 
-def test_an_empty_value_that_is_not_the_default_is_a_mistake() -> None:
+def test_an_empty_value_that_is_not_the_default_is_an_error() -> None:
     for each in SETTINGS:
         for empty in ('""', "[]", "{}"):
             if empty != json.dumps(each.default):
@@ -117,6 +117,6 @@ def test_an_empty_condition_never_means_everything(key: str, empty: str) -> None
         policy.parse(f'{RULE}on = "mount"\nmatch.{key} = {empty}')
 
 
-def test_no_steps_leave_nothing_to_take_back() -> None:
+def test_no_steps_leave_nothing_to_undo() -> None:
     with pytest.raises(policy.PolicyErrors, match="takes nothing back"):
         policy.parse(f'{RULE}on = "mount"\nprepare = []\nundo_after_use = true')

@@ -38,7 +38,7 @@ class Machine:
         (self.root / "proc").mkdir()
         self.kernel = Kernel(self.root)
         self.revoker = Revoker(
-            self.root / "run", self.resets.append, say=self.said.append, root=self.root, controls=self.kernel
+            self.root / "run", self.resets.append, report=self.said.append, root=self.root, controls=self.kernel
         )
 
     def disk(self, name: str, *, busy: str = "0", inflight: str = "0 0") -> None:
@@ -61,14 +61,14 @@ class Machine:
     def turns(self, seconds: float = 0.0) -> None:
         """One, and as many more as there are in so many seconds, which pass at once."""
         end_ns = self.now_ns() + int(seconds * 1e9)
-        self.revoker.turn()
+        self.revoker.tick()
         while self.now_ns() < end_ns:
             self.ahead_ns += int(self.revoker.pause_s() * 1e9) + 1
-            self.revoker.turn()
+            self.revoker.tick()
 
-    def beat(self) -> files.Beat:
+    def beat(self) -> files.RevokerHeartbeat:
         self.revoker._beat(now=True)
-        found = files.read_beat(self.root / "run")
+        found = files.read_heartbeat(self.root / "run")
         assert found is not None
         return found
 
@@ -124,7 +124,7 @@ def test_a_promise_without_a_session_is_kept_at_once(machine: Machine, lost: str
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("busy", "inflight"), [("1", "0 0"), ("0", "0 1"), ("0", "2 0")])
-def test_what_is_still_on_its_way_at_the_end_of_the_budget_resets_the_machine(
+def test_what_is_still_in_flight_at_the_end_of_the_budget_resets_the_machine(
     machine: Machine, soon_over: None, busy: str, inflight: str
 ) -> None:
     machine.disk("sda", busy=busy, inflight=inflight)
@@ -136,7 +136,7 @@ def test_what_is_still_on_its_way_at_the_end_of_the_budget_resets_the_machine(
     assert machine.state("sda") == "deleted"
     assert len(machine.resets) == 1 and "sda" in machine.resets[0]
     assert machine.beat().failed and not machine.beat().cut
-    assert "could not cut" in files.revoker_trouble(machine.root / "run"), "and nothing more is promised"
+    assert "could not cut" in files.revoker_problem(machine.root / "run"), "and nothing more is promised"
 
 
 def test_a_disk_that_hangs_does_not_keep_the_time_keeper(
@@ -165,7 +165,7 @@ def test_filesystems_that_hang_do_not_keep_the_disks(machine: Machine, monkeypat
     machine.deadline(0)
     let_go = threading.Event()
     monkeypatch.setattr(cut, "GRACE", 0.1 / LONG_S)
-    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: let_go.wait(HANG_S))
+    monkeypatch.setattr(fs_shutdown, "reachable_mounts", lambda devs, root: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
     assert machine.state("sda") == "deleted" and not machine.resets
@@ -183,15 +183,15 @@ def test_it_gives_signs_of_life_while_filesystems_hang(
 
     def hang(*_: object) -> list[tuple[str, str]]:
         def several() -> bool:
-            beat = files.read_beat(machine.root / "run")
+            beat = files.read_heartbeat(machine.root / "run")
             beats.update((beat.beat_ns,) if beat else ())
             return len(beats) > 2
 
         wait_for(several)
         return []
 
-    monkeypatch.setattr(cut, "BEAT_NS", 10_000_000)
-    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: [("8:0", "/mnt")])
+    monkeypatch.setattr(cut, "HEARTBEAT_NS", 10_000_000)
+    monkeypatch.setattr(fs_shutdown, "reachable_mounts", lambda devs, root: [("8:0", "/mnt")])
     monkeypatch.setattr(fs_shutdown, where, hang)
     machine.turns()
     assert len(beats) > 2 and machine.state("sda") == "deleted" and not machine.resets
@@ -204,7 +204,9 @@ def test_no_number_of_filesystems_that_hang_keeps_a_disk(machine: Machine, monke
     machine.deadline(0)
     let_go = threading.Event()
     monkeypatch.setattr(cut, "GRACE", 0.1 / LONG_S)
-    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: [("8:0", f"/{n}") for n in range(4 * cut.WORKERS)])
+    monkeypatch.setattr(
+        fs_shutdown, "reachable_mounts", lambda devs, root: [("8:0", f"/{n}") for n in range(4 * cut.WORKERS)]
+    )
     monkeypatch.setattr(fs_shutdown, "shut_down", lambda dev, path: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
@@ -243,14 +245,14 @@ def test_it_ends_only_when_nobody_relies_on_it(machine: Machine) -> None:
     machine.disk("sda")
     machine.deadline(LONG_S)
     machine.turns()
-    assert machine.revoker.may_end(keeper_runs=False), "nothing is promised"
+    assert machine.revoker.may_exit(keeper_runs=False), "nothing is promised"
     machine.promise("sda")
     machine.turns()
-    assert machine.revoker.may_end(keeper_runs=True), "the next one comes in time"
-    assert not machine.revoker.may_end(keeper_runs=False)
+    assert machine.revoker.may_exit(keeper_runs=True), "the next one comes in time"
+    assert not machine.revoker.may_exit(keeper_runs=False)
     machine.deadline(0)
     machine.turns()
-    assert machine.revoker.may_end(keeper_runs=False), "it is cut"
+    assert machine.revoker.may_exit(keeper_runs=False), "it is cut"
 
 
 def test_a_disk_that_is_gone_writes_nothing(machine: Machine) -> None:
@@ -292,12 +294,12 @@ def test_nothing_is_put_back_here_and_what_was_put_back_is_seen(machine: Machine
     assert machine.state("sda") == "deleted" and machine.beat().cut == ("sda",)
     (removal,) = removals.read_removals(machine.root / "run")
     assert removal.luns == ("lun-sda",)
-    removals.forget(machine.root / "run", removal)
+    removals.delete_removal(machine.root / "run", removal)
     machine.turns()
     assert machine.beat().cut == ()
 
 
-def test_who_goes_on_to_fail_after_the_cut_is_no_writer(machine: Machine) -> None:
+def test_a_process_that_goes_on_to_fail_after_the_cut_is_no_writer(machine: Machine) -> None:
     """Swap tries for ever, so its disk may always count a request."""
     machine.disk("sda", busy="3")
     machine.kernel.stuck.clear()
@@ -317,7 +319,7 @@ def test_a_damaged_plan_ends_the_signs_of_life_and_not_the_promise(machine: Mach
     for _ in range(3):
         with pytest.raises(ValueError):
             machine.turns(1)
-    found = files.read_beat(machine.root / "run")
+    found = files.read_heartbeat(machine.root / "run")
     assert found is not None and found.beat_ns == before
     assert machine.revoker.due_ns is not None, "what was told last holds"
 
@@ -333,20 +335,20 @@ def test_mounts_are_found_in_every_namespace(tmp_path: Path) -> None:
         (process / "root").symlink_to("/")
         (process / "mountinfo").write_text(line + "\n")
     (tmp_path / "proc/self").mkdir()
-    found = sorted(fs_shutdown.reachable(["8:1", "8:2"], tmp_path))
+    found = sorted(fs_shutdown.reachable_mounts(["8:1", "8:2"], tmp_path))
     assert found == [("8:1", f"{tmp_path}/proc/7/root/mnt a"), ("8:2", f"{tmp_path}/proc/9/root/b")]
-    assert list(fs_shutdown.reachable(["8:3"], tmp_path)) == []
+    assert list(fs_shutdown.reachable_mounts(["8:3"], tmp_path)) == []
     assert not fs_shutdown.shut_down("8:1", str(tmp_path)), "what is mounted over it is left alone"
 
 
 def test_without_sysrq_it_says_so_and_is_not_started_again(tmp_path: Path) -> None:
     """RestartPreventExitStatus=6 in its unit."""
     with pytest.raises(BadConfiguration, match="no cut can be promised: No such file") as refused:
-        main._opened(str(tmp_path / "sysrq-trigger"))
+        main._open_for_writing(str(tmp_path / "sysrq-trigger"))
     assert refused.value.exit_code == 6
 
 
 def test_what_may_pass_lets_it_be_started_again(tmp_path: Path) -> None:
     """What the run before has promised must be kept by the next one."""
     with pytest.raises(IsADirectoryError):
-        main._opened(str(tmp_path))
+        main._open_for_writing(str(tmp_path))

@@ -13,14 +13,14 @@ from lab_groups import alive, make_group, start_stubborn
 from test_revoker import Machine, machine, soon_over
 
 from enforcer.node import groups
-from enforcer.node.files import read_beat
-from enforcer.node.named import Named, write_named
+from enforcer.node.files import read_heartbeat
+from enforcer.node.named import NamedLeaseEntry, write_named
 
 __all__ = ["machine", "soon_over"]
 
 
 def promise(machine: Machine, *groups: Path, promised: bool = True) -> None:
-    told = (Named(f"job-{n}", 7, 1, 1, str(group), promised) for n, group in enumerate(groups))
+    told = (NamedLeaseEntry(f"job-{n}", 7, 1, 1, str(group), promised) for n, group in enumerate(groups))
     write_named(machine.root / "run", tuple(told))
 
 
@@ -33,10 +33,10 @@ def test_a_command_ends_at_the_deadline_with_all_that_it_has_started_and_not_bef
     promise(machine, group)
     machine.deadline(30)
     machine.turns(5)
-    assert len(alive(pids)) == 2 and not machine.revoker.may_end(keeper_runs=False)
+    assert len(alive(pids)) == 2 and not machine.revoker.may_exit(keeper_runs=False)
     machine.turns(30)
     assert alive(pids) == [] and not group.exists() and machine.resets == []
-    assert machine.revoker.may_end(keeper_runs=False)
+    assert machine.revoker.may_exit(keeper_runs=False)
     child.wait()
     with pytest.raises(subprocess.SubprocessError):  # who was on his way into it
         start_stubborn(group, pids)
@@ -51,7 +51,7 @@ def test_a_command_that_nothing_was_promised_of_goes_on(machine: Machine, tmp_pa
     assert len(alive(pids)) == 2
     groups.kill(group)
     child.wait()
-    assert groups.end(group, float("inf"))
+    assert groups.kill_until_gone(group, float("inf"))
 
 
 def test_a_disk_is_cut_although_a_command_does_not_end_and_then_the_machine_is_reset(
@@ -70,13 +70,13 @@ def test_a_disk_is_cut_although_a_command_does_not_end_and_then_the_machine_is_r
     assert len(machine.resets) == 1 and "command" in machine.resets[0]
 
 
-def test_it_tells_the_daemon_that_it_ends_commands(machine: Machine) -> None:
+def test_it_notifies_the_daemon_that_it_ends_commands(machine: Machine) -> None:
     machine.turns()
-    beat = read_beat(machine.root / "run")
+    beat = read_heartbeat(machine.root / "run")
     assert beat is not None and beat.ends_groups
 
 
-def test_the_owner_of_a_command_can_tell_the_loss_before_the_group_is_gone(machine: Machine, monkeypatch) -> None:
+def test_the_owner_of_a_command_can_detect_the_loss_before_the_group_is_gone(machine: Machine, monkeypatch) -> None:
     group = make_group()
     monkeypatch.setattr(groups, "remove", lambda group: True)  # as if the revoker had no CPU after the kill
     promise(machine, group)

@@ -40,13 +40,13 @@ def test_a_map_gets_an_error_table_of_its_size_and_loses_its_paths(machine: Mach
     assert noted(machine) == {("sda", Kind.DISK, "2:0:0:0"), ("dm-0", Kind.TABLE, UUID)}
 
 
-def test_a_slow_machine_notes_the_way_back_before_it_deletes(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_machine_notes_how_to_undo_before_it_deletes(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def slowly(run_dir: Path, removal: removals.Removal) -> None:
         time.sleep(0.05)
         note(run_dir, removal)
 
-    note = removals.note
-    monkeypatch.setattr(removals, "note", slowly)
+    note = removals.record_removal
+    monkeypatch.setattr(removals, "record_removal", slowly)
     monkeypatch.setattr(cut, "GRACE", 0)
     machine.disk("sda")
     machine.disk("sdb")
@@ -54,7 +54,7 @@ def test_a_slow_machine_notes_the_way_back_before_it_deletes(machine: Machine, m
     assert noted(machine) == {("sda", Kind.DISK, "2:0:0:0"), ("sdb", Kind.DISK, "2:0:0:1")}
 
 
-def test_its_table_has_the_mark_that_the_gate_looks_for(machine: Machine) -> None:
+def test_its_table_has_the_mark_that_the_gate_checks_for(machine: Machine) -> None:
     machine.kernel.map("dm-0", UUID)
     cut_now(machine, "dm-0")
     gate = (Path(__file__).parents[3] / "bpf/places.h").read_text()
@@ -86,7 +86,7 @@ def test_a_controller_with_a_key_is_never_connected_without_it(machine: Machine,
     assert noted(machine) == {("nvme0n1", Kind.CONTROLLER, "")}
 
 
-def test_a_namespace_on_pcie_is_said_to_be_uncuttable(machine: Machine) -> None:
+def test_a_namespace_on_pcie_is_reported_as_uncuttable(machine: Machine) -> None:
     machine.kernel.namespace("nvme0n1", "nvme0", transport="pcie")
     machine.promise("nvme0n1")
     machine.deadline(LONG_S)
@@ -134,10 +134,10 @@ def test_another_lun_that_gets_the_name_is_left_alone_until_it_is_promised(machi
     assert (machine.state("sda"), machine.resets) == ("deleted", [])
 
 
-def test_a_disk_that_is_back_under_a_live_session_has_to_be_cut_anew(machine: Machine) -> None:
+def test_a_disk_that_is_back_under_a_live_session_has_to_be_cut_again(machine: Machine) -> None:
     machine.disk("sda")
     cut_now(machine, "sda")
     machine.deadline(LONG_S)
     machine.disk("sda")
     machine.turns()
-    assert machine.beat().cut == () and not machine.revoker.may_end(keeper_runs=False)
+    assert machine.beat().cut == () and not machine.revoker.may_exit(keeper_runs=False)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.settings import SettingsErrors, parse
-from enforcer.settings.disks import Known, Mark, read_mark
+from enforcer.settings.disks import DiskId, DiskIdKind, parse_disk_id
 
 FS, PV, GUID = "3f0c8a52-6a3e-4c1b-9d54-0e6f1f7a2b90", "Bv6mhW-3SoT-zfA6-VTMR-hD5n-XXxM-0t4Sz3", "1B2C3D4E-" + "A" * 4
 GUID += "-4AAA-8BBB-0123456789AB"
@@ -16,7 +16,7 @@ PATH = "pci-0000:00:05.0-scsi-0:0:0:1"
 
 
 def marks(text: str) -> list[str]:
-    return [str(mark) for mark in parse(f"[disks]\ndb = {text}").disks.names["db"].marks]
+    return [str(mark) for mark in parse(f"[disks]\ndb = {text}").disks.names["db"].ids]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_each_node_may_have_a_path_of_its_own() -> None:
         ("{ uuid = 'x' }", "is a table", "in quotes"),
     ],
 )
-def test_what_names_no_disk_is_a_mistake_with_its_line_and_the_right_form(value: str, word: str, remedy: str) -> None:
+def test_what_names_no_disk_is_an_error_with_its_line_and_the_right_form(value: str, word: str, remedy: str) -> None:
     with pytest.raises(SettingsErrors) as caught:
         parse(f"[disks]\n\ndb = {value}", "f")
     (problem,) = caught.value.problems
@@ -94,22 +94,22 @@ def test_one_disk_cannot_have_two_names() -> None:
     assert "f:3: " in str(caught.value) and 'is "a" already, at f:2. Remove one of them.' in str(caught.value)
 
 
-def test_a_name_that_cannot_be_a_key_in_the_store_is_a_mistake() -> None:
+def test_a_name_that_cannot_be_a_key_in_the_store_is_an_error() -> None:
     for name in ("'a/b'", "''", "'-a'", "'\u00e4'", f"'{'a' * 64}'"):
         with pytest.raises(SettingsErrors, match="cannot name a disk"):
             parse(f"[disks]\n{name} = 'UUID={FS}'")
 
 
 @given(st.text(max_size=40) | st.from_regex(r"(fs-uuid|pv-uuid|disk-guid|by-path):[0-9a-fA-F-]{0,40}", fullmatch=True))
-def test_any_text_is_a_mark_that_reads_as_itself_or_a_mistake(text: str) -> None:
-    found = read_mark(text)
-    if isinstance(found, Mark):
-        assert read_mark(str(found)) == found and found.known in Known
+def test_any_text_is_a_mark_that_reads_as_itself_or_an_error(text: str) -> None:
+    found = parse_disk_id(text)
+    if isinstance(found, DiskId):
+        assert parse_disk_id(str(found)) == found and found.kind in DiskIdKind
     else:
         assert all(found)
 
 
-def test_a_mistake_here_does_not_keep_the_keeper_from_renewing() -> None:
+def test_an_error_here_does_not_keep_the_keeper_from_renewing() -> None:
     """It never asks for a disk's name, and without it a healthy node would lose its session."""
     text = "[node]\nname = 'n7'\n[disks]\ndb = 'nonsense'\n"
     with pytest.raises(SettingsErrors):

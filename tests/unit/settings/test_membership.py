@@ -23,19 +23,19 @@ from hypothesis import strategies as st
 from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.cli.setup import confirm_cluster
-from enforcer.daemon.config.cluster_memory import Remembering
+from enforcer.daemon.config.cluster_memory import ClusterMemory
 from enforcer.health import own
 from enforcer.install import cluster_change, units
-from enforcer.keeper.in_force import InForce
-from enforcer.keeper.watchdog_hold import Sight
-from enforcer.kernel.abi import Guard, GuardFlag, GuardState
+from enforcer.keeper.in_force import KeeperStatePublisher
+from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.kernel.abi import GuardFlag, GuardState, GuardTableEntry
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.node.files import write_deadline
 from enforcer.node.identity import write_session
-from enforcer.node.named import Named, write_named
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings, SettingsErrors, membership
-from enforcer.settings.sections import Identity
+from enforcer.settings.sections import StoreIdentity
 from enforcer.util.errors import EnforcerError, NotListening, NotRunning
 from tools.rig.tables import DictTables
 
@@ -65,7 +65,7 @@ class Node:
 
     def join(self, text: str, peers: Sequence[str] = ("peer",)) -> Settings:
         joined = self.write(text)
-        one_round(Remembering(joined, lambda: joined), joined.node.name, *peers)
+        one_round(ClusterMemory(joined, lambda: joined), joined.node.name, *peers)
         return joined
 
     def open_session(self) -> None:
@@ -86,7 +86,7 @@ class InThisThread(ThreadPoolExecutor):
         return done
 
 
-def one_round(daemon: Remembering, *names: str) -> None:
+def one_round(daemon: ClusterMemory, *names: str) -> None:
     """The store answers, and knows these nodes."""
 
     async def nodes() -> list[NodeRecord]:
@@ -94,7 +94,7 @@ def one_round(daemon: Remembering, *names: str) -> None:
 
     async def play() -> None:
         asyncio.get_running_loop().set_default_executor(InThisThread())
-        await daemon.hear(SimpleNamespace(nodes=nodes))
+        await daemon.on_store_read(SimpleNamespace(nodes=nodes))
         writing = asyncio.create_task(daemon.run())
         for _ in range(5):
             await asyncio.sleep(0)
@@ -106,7 +106,7 @@ def one_round(daemon: Remembering, *names: str) -> None:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_old_store: None) -> Node:
     made = Node(tmp_path)
-    monkeypatch.setattr(Sight, "tables", lambda _: made.gate)
+    monkeypatch.setattr(UseProbe, "tables", lambda _: made.gate)
     return made
 
 
@@ -140,9 +140,9 @@ def test_a_node_stays_in_its_cluster_with_its_name_and_its_cut(node: Node, befor
     if rebooted:
         node.reboot()
     now = node.write(after)
-    assert now == joined and settings.for_repair(node.file) == joined
-    assert after == CUT or membership.in_force(settings.load(node.file, as_written=True)).change == now.change
-    assert now.change and not now.change.obstacle and now.change.remembered == Identity.of(joined.store)
+    assert now == joined and settings.load_for_repair(node.file) == joined
+    assert after == CUT or membership.apply_membership(settings.load(node.file, as_written=True)).change == now.change
+    assert now.change and not now.change.obstacle and now.change.remembered == StoreIdentity.of(joined.store)
 
 
 def test_a_node_stays_when_its_whole_file_is_lost(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,7 +165,7 @@ def test_a_node_stays_when_its_whole_file_is_lost(node: Node, monkeypatch: pytes
         (SANLOCK, SANLOCK.replace("host_id = 1", "host_id = 2")),
     ],
 )
-def test_another_way_to_the_same_leases_is_no_change_and_neither_is_leaving_sqlite(node: Node, before, after) -> None:
+def test_another_path_to_the_same_leases_is_no_change_and_neither_is_leaving_sqlite(node: Node, before, after) -> None:
     node.join(before)
     now = node.join(after)
     assert now.change is None and now == settings.load(node.file, as_written=True)
@@ -179,7 +179,7 @@ def test_another_link_to_the_disk_of_sanlock_is_no_change(node: Node, tmp_path: 
     assert node.write(SANLOCK.replace("/dev/leases", str(tmp_path / "link"))).change is None
 
 
-def test_a_mistake_in_the_file_is_still_told(node: Node) -> None:
+def test_an_error_in_the_file_is_still_reported(node: Node) -> None:
     node.join(ETCD)
     for text in (ETCD.replace("cluster", "clustr"), '[daemon]\non_conflict = "cut"\n'):
         with pytest.raises(SettingsErrors):
@@ -300,7 +300,7 @@ def test_a_slip_that_the_upgrade_would_apply_is_caught(node: Node, sample: Path)
     assert now.store.cluster == "c/1" and now.change and not now.change.obstacle
 
 
-def test_a_slip_at_the_upgrade_hides_no_other_mistake(node: Node) -> None:
+def test_a_slip_at_the_upgrade_hides_no_other_error(node: Node) -> None:
     noted(node, other=9)
     with pytest.raises(SettingsErrors, match="Raise ttl"):
         node.write(ETCD + CUT.replace("6s", "39s"))
@@ -354,14 +354,14 @@ def test_a_lease_that_comes_at_the_last_moment_is_seen(node: Node, monkeypatch: 
     joined = node.join(ETCD)
     node.write(KUBERNETES)
     systemd = Systemd(monkeypatch)
-    systemd.meanwhile = lambda: write_named(node.run, (Named("job", token=7),))
+    systemd.meanwhile = lambda: write_named(node.run, (NamedLeaseEntry("job", token=7),))
     for _ in range(2):  # the second time, nothing is stopped
         with pytest.raises(EnforcerError, match="holds leases"):
             node.move(systemd)
         assert systemd.ran == RESTARTED and settings.load(node.file) == joined
 
 
-def test_the_check_of_the_settings_tells_what_is_written_and_warns(node: Node, capsys) -> None:
+def test_the_check_of_the_settings_reports_what_is_written_and_warns(node: Node, capsys) -> None:
     node.join(ETCD)
     node.write(ETCD.replace("prod", "prdo"))
     assert main(["config", "check", str(node.file), "--json"]) == 0
@@ -405,10 +405,10 @@ def test_a_peer_that_was_seen_once_is_remembered(node: Node) -> None:
 
 def test_the_times_of_a_keeper_that_was_restarted_alone_are_remembered(node: Node) -> None:
     started = node.write(ETCD)
-    daemon = Remembering(started, lambda: started)
+    daemon = ClusterMemory(started, lambda: started)
     keeper = node.write(ETCD.replace("40s", "60s") + CUT + 'watchdog = "/dev/watchdog1"\nhypervisor_pauses = "no"\n')
     node.run.mkdir()
-    InForce(keeper).begin()
+    KeeperStatePublisher(keeper).start()
     one_round(daemon)
     assert node.write("") == keeper
 
@@ -438,7 +438,7 @@ def test_a_link_that_appears_late_is_remembered_for_the_next_boot(node: Node, tm
     assert started.change and not started.change.obstacle
     link.symlink_to("/dev/leases")
     if by == "daemon":
-        one_round(daemon := Remembering(started, lambda: started))
+        one_round(daemon := ClusterMemory(started, lambda: started))
         assert daemon.status() == {}
         node.reboot()
     else:
@@ -456,7 +456,7 @@ def test_a_link_that_appears_late_is_remembered_for_the_next_boot(node: Node, tm
 def test_the_finding_names_the_step_that_helps(node: Node, before, code, severity, step) -> None:
     node.join(before)
     now = node.write("")
-    (found,) = (each for each in own.of_status(Remembering(now, lambda: now).status()) if each.code == code)
+    (found,) = (each for each in own.node_findings(ClusterMemory(now, lambda: now).status()) if each.code == code)
     assert found.severity == severity and step in found.remedy
     for remedy in (found.remedy, now.change.remedy):  # drain fails if the old store is gone
         assert remedy.endswith("enforcer store confirm") and "drain" not in remedy
@@ -476,10 +476,10 @@ def test_a_detached_node_is_not_moved_before_the_gate_is_back_or_it_has_rebooted
 def test_a_lease_in_mode_audit_is_seen_without_the_daemon(node: Node) -> None:
     node.join(ETCD)
     node.write(KUBERNETES)
-    node.gate.guard.put(2049, Guard(state=GuardState.LIVE, flags=GuardFlag.AUDIT))
+    node.gate.guard.put(2049, GuardTableEntry(state=GuardState.LIVE, flags=GuardFlag.AUDIT))
     with pytest.raises(EnforcerError, match="holds leases"):
         node.move()
-    node.gate.guard.put(2049, Guard(state=GuardState.FREE, flags=GuardFlag.AUDIT))
+    node.gate.guard.put(2049, GuardTableEntry(state=GuardState.FREE, flags=GuardFlag.AUDIT))
     node.move()
 
 

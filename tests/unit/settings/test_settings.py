@@ -227,7 +227,7 @@ def test_imports_little() -> None:
     "line",
     ['endpoints = ["https://node:hunter2@192.0.2.1:2379"]', 'password_file = "hunter2"', 'password = "hunter2"'],
 )
-def test_a_password_in_the_wrong_place_is_not_told_to_the_log(line: str) -> None:
+def test_a_password_in_the_wrong_place_is_not_written_to_the_log(line: str) -> None:
     with pytest.raises(SettingsErrors) as refused:
         parse(f'[store]\nkind = "etcd"\n{line}\n', "e.toml")
     assert "e.toml:3" in str(refused.value)

@@ -72,7 +72,7 @@ def test_bad(text: str, line: int, word: str, remedy: str) -> None:
         *("heuristics_ping", "heuristics_resource", "crosslink", "dummy", "evacuate", "kdump", "ack_manual", "nova"),
     ],
 )
-def test_who_leaves_the_node_on_or_only_keeps_books_is_no_agent(name: str) -> None:
+def test_a_program_that_leaves_the_node_on_or_only_keeps_books_is_no_agent(name: str) -> None:
     for where in ("", "/opt/"):
         with pytest.raises(SettingsErrors, match=f"fence_{name} proves nothing"):
             parse(f"[fencing.n]\nagent = '{where}fence_{name}'")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.filesystems.companions import Companions, companions
+from enforcer.storage.filesystems.companions import Companions, find_companions
 from tools.rig.disks import LabDisks
 
 A, B, C, D = (DevNum(8, minor) for minor in (0, 16, 32, 48))
@@ -48,7 +48,7 @@ class Disks(LabDisks):
         parsed: bool = False,
     ) -> Companions:
         self.root = root
-        return companions(
+        return find_companions(
             dev,
             fstype,
             options,

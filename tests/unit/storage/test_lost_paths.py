@@ -88,11 +88,11 @@ def test_a_volume_of_which_one_disk_is_gone_may_lie_on_any_lun(machine):
 
 
 @pytest.mark.parametrize(("state", "begins"), [("running", True), ("blocked", False), ("created-blocked", False)])
-def test_no_read_begins_where_the_disk_holds_its_commands(machine, state, begins):
+def test_no_read_starts_where_the_disk_holds_its_commands(machine, state, begins):
     machine.write(machine.dirs["sdc"] / "device/state", f"{state}\n")
     above = machine.dm(0, "secret", "CRYPT-LUKS2-x", "sdc1")
     for dev in (DevNum(8, 32), DevNum(8, 33), above):
-        assert (paths.no_path(LabDisks(machine.root), dev) is None) is begins
+        assert (paths.find_no_path(LabDisks(machine.root), dev) is None) is begins
 
 
 IDS = st.fixed_dictionaries(
@@ -104,9 +104,9 @@ IDS = st.fixed_dictionaries(
 def test_the_identifiers_of_a_namespace_are_read_as_they_were_written(ids, command_set_first):
     listed = [(4, b"\0")] * command_set_first + list(ids.items())
     data = b"".join(bytes([kind, len(value), 0, 0]) + value for kind, value in listed)
-    assert inquiry.descriptors(data.ljust(4096, b"\0")) == ids
+    assert inquiry.parse_descriptors(data.ljust(4096, b"\0")) == ids
 
 
 @given(st.binary(max_size=300))
 def test_any_bytes_give_only_whole_identifiers(data):
-    assert all(len(value) == (8 if kind == 1 else 16) for kind, value in inquiry.descriptors(data).items())
+    assert all(len(value) == (8 if kind == 1 else 16) for kind, value in inquiry.parse_descriptors(data).items())

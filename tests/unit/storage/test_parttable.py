@@ -21,14 +21,14 @@ def disks() -> LabDisks:
 
 
 def test_no_table_lists_nothing(disks: LabDisks) -> None:
-    assert parttable.on_disk(disks, DISK) == {}
+    assert parttable.read_disk_table(disks, DISK) == {}
 
 
 @pytest.mark.parametrize("there", [(1, 2049, 8192), (1, 2048, 8191), (3, 2048, 8192)])
 def test_another_place_another_size_another_number(there: tuple[int, int, int]) -> None:
     listed = {1: (2048, 8192), 2: (10240, 4096)}
-    assert parttable.agrees((1, 2048, 8192), listed)
-    assert not parttable.agrees(there, listed)
+    assert parttable.matches_table((1, 2048, 8192), listed)
+    assert not parttable.matches_table(there, listed)
 
 
 def test_what_is_no_line_of_a_listing_is_left_out() -> None:
@@ -46,7 +46,7 @@ def test_what_is_no_line_of_a_listing_is_left_out() -> None:
         ({}, False),
     ],
 )
-def test_only_more_room_at_the_end_is_harmless(table: dict[int, tuple[int, int]], harmless: bool) -> None:
+def test_only_more_space_at_the_end_is_harmless(table: dict[int, tuple[int, int]], harmless: bool) -> None:
     assert parttable.has_grown((1, 2048, 8192), table) is harmless
 
 

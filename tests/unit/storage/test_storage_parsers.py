@@ -133,7 +133,7 @@ def test_a_table_that_the_kernel_would_refuse_is_an_error(data: bytes) -> None:
 
 
 @given(anything, st.integers(0, 400), st.binary(max_size=64))
-def test_no_bytes_make_the_table_parser_fail_in_another_way(data: bytes, at: int, patch: bytes) -> None:
+def test_no_bytes_make_the_table_parser_fail_with_another_exception(data: bytes, at: int, patch: bytes) -> None:
     whole = request(spec("linear", b"8:0 0"), spec("striped", b"1 8 8:0 0"))
     for each in (data, whole[:312] + data, whole[:at] + patch + whole[at + len(patch) :]):
         with contextlib.suppress(DmTableError):
@@ -228,7 +228,7 @@ def test_the_real_socket_can_be_opened_and_drained() -> None:
 
 
 @given(anything)
-def test_no_bytes_make_the_vpd_parsers_fail_in_another_way(data: bytes) -> None:
+def test_no_bytes_make_the_vpd_parsers_fail_with_another_exception(data: bytes) -> None:
     for parse in (vpd.parse_page83, vpd.parse_page80):
         for each in (data, page(0x83, data), page(0x80, data)):
             with contextlib.suppress(vpd.VpdError):
@@ -268,7 +268,7 @@ def test_any_attribute_becomes_printable_text_that_different_bytes_do_not_share(
     )
 
 
-def test_a_reader_tells_missing_from_unreadable(tmp_path: Path) -> None:
+def test_a_reader_distinguishes_missing_from_unreadable(tmp_path: Path) -> None:
     assert sysfs.read_text(tmp_path / "no") is None and sysfs.read_text(tmp_path / "no/deeper") is None
     (tmp_path / "big").write_bytes(b"x" * (sysfs.LIMIT + 1))
     (tmp_path / "nan").write_text("one\n")

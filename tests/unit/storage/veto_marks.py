@@ -6,19 +6,19 @@ from __future__ import annotations
 from hypothesis import HealthCheck, settings
 from veto_disks import Image
 
-from enforcer.storage.marks.local import Local
-from enforcer.storage.marks.look import look
+from enforcer.storage.marks.local import LocalNames
+from enforcer.storage.marks.look import read_all_marks
 from enforcer.storage.marks.marks import Mark
 
 MIB = 1 << 20
-HERE = Local(
+HERE = LocalNames(
     frozenset({"node-1"}), {1: "node-1", 2: "node-2"}, frozenset({"iqn.2026-11.mg:node1", "fc.5001438012345678"})
 )
 anything = settings(suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 
 
 def seen(disk: Image) -> tuple[Mark, ...]:
-    return look(disk, lambda: HERE)
+    return read_all_marks(disk, lambda: HERE)
 
 
 def only(disk: Image) -> Mark:

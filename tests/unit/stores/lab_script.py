@@ -12,7 +12,7 @@ from typing import Any
 
 from lab_asking import Node
 
-from enforcer.model.lease import Denied, Holder, Standing
+from enforcer.model.lease import Denied, Holder, LeaseStatus
 from enforcer.stores.external.store import ExternalStore
 
 Json = dict[str, Any]
@@ -28,7 +28,7 @@ async def must_not_know(node: Node, *names: str, budget_s: float = 2.0) -> str:
     """The reason of a refusal that is no statement about anybody."""
     answer = await node.take(*names, budget_s=budget_s)
     assert isinstance(answer, Denied), answer
-    assert answer.standing is Standing.UNKNOWN
+    assert answer.standing is LeaseStatus.UNKNOWN
     assert answer.remedy
     assert answer.reason.startswith("the external lease store /"), answer.reason
     return answer.reason

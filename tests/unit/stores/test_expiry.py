@@ -8,9 +8,9 @@ import trustme
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.http import certificates
-from enforcer.stores.http.tls import TlsFiles, first_end
+from enforcer.stores.http.tls import TlsFiles, first_expiry
 
 AUTHORITY = trustme.CA()
 
@@ -40,15 +40,20 @@ def pem(*spans):
 def test_a_file_is_a_finding_in_its_last_30_days_or_its_last_third(tmp_path, key, name, spans, warns):
     file = tmp_path / name
     file.write_bytes(b"a remark\n" + pem(*spans).replace(b"\n", b"\r\n"))
-    assert [each.subject for each in certificates.of_files(Store(**{key: str(file)}))] == [str(file)] * warns
+    assert [each.subject for each in certificates.expiry_findings(StoreSettings(**{key: str(file)}))] == [
+        str(file)
+    ] * warns
 
 
 def test_doctor_takes_a_bundle_whose_first_authority_has_expired(tmp_path):
     (tmp_path / "ca.pem").write_bytes(pem((-900, -9), (-9, 900)))
-    assert first_end(TlsFiles(str(tmp_path / "ca.pem")))[0] > datetime.now(UTC) + timedelta(days=800)
+    assert first_expiry(TlsFiles(str(tmp_path / "ca.pem")))[0] > datetime.now(UTC) + timedelta(days=800)
 
 
 @given(st.integers(28, 300), st.binary(max_size=4))
 def test_a_damaged_certificate_does_not_hide_the_next_one(at, damage):
     whole = AUTHORITY.cert_pem.bytes()
-    assert certificates.of_bundle(whole[:at] + damage + whole[at + 4 :] + whole)[1] >= certificates.of_bundle(whole)[1]
+    assert (
+        certificates.bundle_validity(whole[:at] + damage + whole[at + 4 :] + whole)[1]
+        >= certificates.bundle_validity(whole)[1]
+    )

@@ -12,10 +12,10 @@ import pytest
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Handover, HeldLease, Holder, Lease, Liveness
-from enforcer.stores.claims import judge, near, touched
-from enforcer.stores.kubernetes.objects import Stored
+from enforcer.stores.claims import judge, nearby_records, touched_clean_releases
+from enforcer.stores.kubernetes.objects import StoredObject
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, write_lease
-from enforcer.stores.sanlock.records import Records, load
+from enforcer.stores.sanlock.records import SanlockRecords, load
 from enforcer.util.errors import StoreUnavailable
 
 ME = Holder("n", "b", "s")
@@ -43,30 +43,32 @@ def test_the_leases_near_a_claim_give_the_ruling_of_all(holder):
     leases = [replace(LEASE, resource=name, extents=sectors, holder=holder) for name, sectors in PLACES]
     for name, sectors in PLACES:
         claims = [Claim(name, extents=sectors)]
-        assert ruling(claims, near(leases, claims)) == ruling(claims, leases)
+        assert ruling(claims, nearby_records(leases, claims)) == ruling(claims, leases)
 
 
 def test_a_grant_ends_exactly_the_clean_releases_that_it_touches():
     records = [CleanRelease(name, "n", "then", "clean", sectors) for name, sectors in PLACES]
     for places in zip(PLACES, reversed(PLACES), strict=True):
         leases = [replace(LEASE, resource=name, extents=sectors) for name, sectors in places]
-        assert touched(records, leases) == [x for x in records if any(x.is_touched_by(*each) for each in places)]
+        assert touched_clean_releases(records, leases) == [
+            x for x in records if any(x.is_touched_by(*each) for each in places)
+        ]
 
 
 def disk(record, node="n"):
-    return Stored("DiskLease", "a", 1, {"name": "a"}, {"holders": {node: [record]}})
+    return StoredObject("DiskLease", "a", 1, {"name": "a"}, {"holders": {node: [record]}})
 
 
 def copied(lease):
-    return Stored("NodeDisk", "n", 1, {"name": "n"}, {"copies": {"a": [write_lease(lease)]}})
+    return StoredObject("NodeDisk", "n", 1, {"name": "n"}, {"copies": {"a": [write_lease(lease)]}})
 
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_an_earlier_read_hides_no_change_of_a_lease(change):
     new = replace(LEASE, **change)
-    before = load(Records((LEASE,)).dump())
-    assert before.dump() != replace(before, leases=(new,)).dump() == Records((new,)).dump()
-    assert load(Records((new,)).dump(), before).leases == (new,)
+    before = load(SanlockRecords((LEASE,)).dump())
+    assert before.dump() != replace(before, leases=(new,)).dump() == SanlockRecords((new,)).dump()
+    assert load(SanlockRecords((new,)).dump(), before).leases == (new,)
     assert DiskLease.read(disk(write_lease(new)), DiskLease.read(disk(write_lease(LEASE)))).leases == (new,)
     own = NodeDisk.read(copied(LEASE))
     assert NodeDisk.read(copied(new), own).copies == {"a": (new,)}
@@ -81,7 +83,7 @@ def test_an_earlier_read_hides_neither_another_holder_nor_damage():
 
 
 def test_sanlock_drops_the_unknown_keys_of_a_lease_that_it_writes_again():
-    plain = Records((LEASE,)).dump()
+    plain = SanlockRecords((LEASE,)).dump()
     body = json.loads(plain)
     body["leases"][0]["later"] = 1
     assert load(json.dumps(body).encode()).dump() == plain

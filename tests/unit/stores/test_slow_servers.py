@@ -9,18 +9,18 @@ import pytest
 from lab_waiting import LONG_S
 
 from enforcer.model import request_clock
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.kubernetes.connection import api
 
 
 @pytest.mark.parametrize("answers", [0, 1])
 def test_either_server_may_answer(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
     monkeypatch.setattr(api, "CALL_S", 0.01)
-    client = api.Api(Store(endpoints=("https://127.0.0.1:1", "https://127.0.0.1:2")))
+    client = api.KubernetesApi(StoreSettings(endpoints=("https://127.0.0.1:1", "https://127.0.0.1:2")))
     asked, both = list[int](), asyncio.Event()
 
     async def ask(*_: object) -> tuple[int, bytes]:
-        asked.append(client._at)
+        asked.append(client._current)
         mine = len(asked) - 1
         if mine:
             both.set()

@@ -13,8 +13,8 @@ import pytest
 from lab_asking import Node, play
 from lab_waiting import LONG_S
 
-from enforcer.cluster.view import NoCluster, Quorum, Use
-from enforcer.model.lease import Denied, Holder, Standing
+from enforcer.cluster.view import NoCluster, Quorum, UseQuery
+from enforcer.model.lease import Denied, Holder, LeaseStatus
 from enforcer.stores.sqlite import SqliteStore
 from enforcer.util.errors import StoreFull, StoreUnavailable
 
@@ -46,11 +46,11 @@ def alone(tmp_path: Path) -> Alone:
 async def must_not_know(node: Node, *names: str, budget_s: float = 2.0) -> Denied:
     answer = await node.take(*names, budget_s=budget_s)
     assert isinstance(answer, Denied)
-    assert answer.standing is Standing.UNKNOWN
+    assert answer.standing is LeaseStatus.UNKNOWN
     return answer
 
 
-def test_who_is_told_to_end_while_the_answer_comes_ends(alone: Alone) -> None:
+def test_a_task_that_is_cancelled_while_the_answer_comes_ends(alone: Alone) -> None:
     """Or the daemon would wait for ever for its own loops."""
 
     async def scenario(c: Alone) -> None:
@@ -89,7 +89,7 @@ def test_leases_and_the_token_counter_survive_a_restart(alone: Alone) -> None:
         (lambda path: sqlite3.connect(path).execute("pragma user_version = 99"), "not of this version"),
     ],
 )
-def test_a_file_that_cannot_be_used_is_told_and_permits_nothing(
+def test_a_file_that_cannot_be_used_is_reported_and_permits_nothing(
     alone: Alone, prepare: Callable[[Path], object], said: str
 ) -> None:
     prepare(alone.where)
@@ -118,17 +118,17 @@ def test_a_file_that_breaks_or_fills_up_later_denies(alone: Alone) -> None:
     play(alone, scenario)
 
 
-def test_a_file_counts_as_full_from_a_failed_write_until_it_has_room(alone: Alone) -> None:
+def test_a_file_counts_as_full_from_a_failed_write_until_it_has_space(alone: Alone) -> None:
     async def scenario(c: Alone) -> None:
         node = await c.boot("node-1")
-        await node.store.check_room()
+        await node.store.check_space()
         await node.store._write(lambda db: db.execute("pragma max_page_count = 1"))
         await must_not_know(node, *(f"lun-{n}" + "x" * 200 for n in range(100)))
         for _ in range(2):
             with pytest.raises(StoreFull, match="the disk is full"):
-                await node.store.check_room()
+                await node.store.check_space()
         await node.store._write(lambda db: db.execute("pragma max_page_count = 1000"))
-        await node.store.check_room()
+        await node.store.check_space()
         await node.must_take("a")
 
     play(alone, scenario)
@@ -154,6 +154,6 @@ def test_without_a_cluster_manager_nobody_objects_and_nobody_bears_witness() -> 
     async def run() -> None:
         view = NoCluster()
         assert await view.quorum() is Quorum.NONE
-        assert not (await view.opinion(Use(None, ()))).objects and await view.fencings() == ()
+        assert not (await view.opinion(UseQuery(None, ()))).objects and await view.fencings() == ()
 
     asyncio.run(run())

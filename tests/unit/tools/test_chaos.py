@@ -98,7 +98,7 @@ def write(at_s: float, node: str, connected_s: float = 0.0) -> Write:
     return Write(at_s, "lun", node, connected_s, 4096, 512)
 
 
-def test_a_revision_was_made_between_the_beat_before_and_what_was_heard() -> None:
+def test_a_revision_was_made_between_the_beat_before_and_what_was_received() -> None:
     heard = [Change(7, 3.5, "x", None), Change(9, 3.2, "y", None), Change(12, 9.0, "z", None)]
     times = Clock(heard, [(5, 1.0), (8, 2.5), (11, 2.0)])
     assert times.earliest(5) == float("-inf")
@@ -289,7 +289,7 @@ def test_every_fault_of_the_plan_can_be_done() -> None:
 # -- what the check stands on
 
 
-def test_the_storage_servers_log_tells_when_and_since_when_a_node_is_connected() -> None:
+def test_the_storage_servers_log_shows_when_and_since_when_a_node_is_connected() -> None:
     reader = LogReader()
     reader.feed(
         "2026-11-22 21:03:02.939484 connection=1 Connect export=node1 tls=0 size=0x800000\n"

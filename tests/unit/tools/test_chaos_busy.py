@@ -166,7 +166,7 @@ def test_a_power_off_hides_no_restart():
     assert accused(restarts, node) == {"revoker": 1}
 
 
-def test_a_second_instance_that_gives_way_is_no_restart(tmp_path):
+def test_a_second_instance_that_yields_is_no_restart(tmp_path):
     single_instance.lock("enforcer-keeper", tmp_path / "lock")
     with pytest.raises(EnforcerError) as refusal:
         single_instance.lock("enforcer-keeper", tmp_path / "lock")

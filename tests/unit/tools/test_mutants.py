@@ -122,7 +122,7 @@ def test_names_are_their_own() -> None:
     ],
 )
 @pytest.mark.parametrize("words", [["one"], ["--list"], ["--check"]])
-def test_a_stale_one_is_told_before_anything_runs(
+def test_a_stale_one_is_reported_before_anything_runs(
     checkout: Path, capsys: pytest.CaptureFixture[str], words: list[str], file: str, text: str | None, said: str
 ) -> None:
     assert misfits([ONE], checkout) == []
@@ -134,7 +134,7 @@ def test_a_stale_one_is_told_before_anything_runs(
 
 
 @pytest.mark.usefixtures("checkout")
-def test_ctrl_c_ends_a_run_with_one_word_and_exit_code_130(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+def test_ctrl_c_ends_a_run_with_one_message_and_exit_code_130(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
     monkeypatch.setattr(mutants, "watch", lambda *_, **__: signal.default_int_handler(signal.SIGINT, None))
     assert mutants.main([]) == 130
     assert capsys.readouterr().err == "\ninterrupted\n"

@@ -35,7 +35,7 @@ def test_a_disk_that_is_added_again_is_a_new_path_to_the_same_lun(machine):
     assert machine.remove("sda") == [SDA, DevNum(8, 1)]
     machine.lun("sda", SDA, name(0))
     (new,) = inquiry.paths_of(machine.root, SDA)
-    assert not old.exists() and name(0) in inquiry.names_now(disks, new)
+    assert not old.exists() and name(0) in inquiry.query_names(disks, new)
 
 
 def test_a_mirror_of_md_loses_a_disk_and_stops(machine):
@@ -59,4 +59,4 @@ def test_writes_show_in_both_counts(machine):
     machine.show_writes({})
     written.since_last_call()
     machine.show_writes({"sdb": 8})
-    assert written.since_last_call() == {SDB} and WriteCounts(machine.root).of(SDB) == 8
+    assert written.since_last_call() == {SDB} and WriteCounts(machine.root).changed_sectors(SDB) == 8

@@ -147,7 +147,7 @@ def test_a_model_that_finds_something_fails_its_suite(monkeypatch: pytest.Monkey
         assert tiers.model(children.Terminal(), []) == outcome
 
 
-def test_what_failed_is_told_at_the_end_and_the_last_line_is_the_whole_outcome(
+def test_what_failed_is_reported_at_the_end_and_the_last_line_is_the_whole_outcome(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
@@ -202,7 +202,7 @@ def test_where_much_has_failed_nothing_runs_twice(monkeypatch: pytest.MonkeyPatc
     assert runner.main(["labs"]) == 1 and len(runs) == 1
 
 
-def test_many_failures_are_told_in_few_words_each() -> None:
+def test_many_failures_are_reported_in_few_words_each() -> None:
     """The first one is what matters: it must be in the end of the log that somebody is shown."""
     said = summary.told([f"vm-6.12     tests.vm.test_{n}::test_of_it: {'word ' * 100}" for n in range(50)])
     assert len(said) < 1.1 * summary.AT_THE_END and all(f"test_{n}::test_of_it: word" in said for n in range(50))
@@ -221,7 +221,7 @@ def test_each_user_has_caches_of_his_own(tmp_path: Path, monkeypatch: pytest.Mon
     assert not place.exists()
 
 
-def test_every_tool_keeps_its_cache_where_it_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_tool_keeps_its_cache_where_it_is_configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place, project = tmp_path / "caches of one", tmp_path / "project"
     project.mkdir()
     (project / "test_made.py").write_text(
@@ -236,7 +236,7 @@ def test_every_tool_keeps_its_cache_where_it_is_told(tmp_path: Path, monkeypatch
     assert left == {"test_made.py"}
 
 
-def test_ctrl_c_ends_what_runs_and_begins_nothing_more(tmp_path: Path) -> None:
+def test_ctrl_c_ends_what_runs_and_starts_nothing_more(tmp_path: Path) -> None:
     """Each child is told once, has time to clean up, and nothing of it is left."""
     (tmp_path / "child.py").write_text(
         "import os, sys, time\n"
@@ -270,7 +270,7 @@ def test_ctrl_c_ends_what_runs_and_begins_nothing_more(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("trouble", [None, NotAsTold("let through"), LostVM("gone"), CommandFailed("returned 32")])
-def test_the_story_has_succeeded_only_if_every_step_was_as_told(
+def test_the_story_has_succeeded_only_if_every_step_was_as_scripted(
     trouble: Exception | None, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lab = SimpleNamespace(kernel=SimpleNamespace(version="6.12.1"), workdir=tmp_path)
@@ -391,7 +391,7 @@ def make_as_nobody(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("series", ["9.99", "6.1", "6.12 6.18", "vm"])
-def test_a_kernel_series_that_there_is_not_ends_before_anything_begins(series: str) -> None:
+def test_a_kernel_series_that_there_is_not_ends_before_anything_starts(series: str) -> None:
     done = make_as_nobody("vm", f"KERNEL={series}")
     assert done.returncode == 2 and done.stdout == "" and "Error 2" in done.stderr
     said = f"make vm: no kernel series '{series}': KERNEL= is one of {' '.join(kernels.SERIES)}, "
@@ -399,7 +399,7 @@ def test_a_kernel_series_that_there_is_not_ends_before_anything_begins(series: s
 
 
 @pytest.mark.parametrize(("given", "wrong"), [("gates", "gates"), ("gate dsks", "dsks"), ("__pycache__",) * 2])
-def test_a_wrong_area_ends_before_anything_begins_and_the_areas_are_listed(given: str, wrong: str) -> None:
+def test_a_wrong_area_ends_before_anything_starts_and_the_areas_are_listed(given: str, wrong: str) -> None:
     done = make_as_nobody("vm", f"AREA={given}")
     assert done.returncode == 2 and done.stdout == "" and "Error 2" in done.stderr
     assert done.stderr.startswith(f"make vm: no area '{wrong}': AREA= is one or more of {' '.join(areas.names())}\n")

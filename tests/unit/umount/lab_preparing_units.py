@@ -10,11 +10,11 @@ from typing import Any
 
 from lab_umount import runs
 
-from enforcer.daemon.prepare.commands import Commands
-from enforcer.daemon.prepare.run import Run
-from enforcer.daemon.prepare.runs import Runs
-from enforcer.daemon.prepare.work import work_of
-from enforcer.policy.steps import Step, StepKind
+from enforcer.daemon.prepare.commands import CommandRunner
+from enforcer.daemon.prepare.run import PreparationRun
+from enforcer.daemon.prepare.runs import PreparationRuns
+from enforcer.daemon.prepare.work import commands_for
+from enforcer.policy.steps import PrepareStep, StepKind
 
 
 def steps(where: Path) -> dict[str, Any]:
@@ -23,21 +23,21 @@ def steps(where: Path) -> dict[str, Any]:
     server.write_text(f"#!/bin/sh\nsetsid sleep 1000 >/dev/null 2>&1 &\necho $! >{where}/pid\n")
     server.chmod(0o755)
     wanted = [
-        Step(StepKind.UNIT, ("san.service",)),
-        Step(StepKind.RUN, (str(server),)),
-        Step(StepKind.UNIT, ("scene.service",)),
+        PrepareStep(StepKind.UNIT, ("san.service",)),
+        PrepareStep(StepKind.RUN, (str(server),)),
+        PrepareStep(StepKind.UNIT, ("scene.service",)),
     ]
 
     async def play() -> dict[str, Any]:
-        run = Run(
-            [work_of(step, {}) for step in wanted],
-            Commands(failures=None),
-            Runs(where, lambda *_: None, lambda _: False, commands=Commands(failures=None)),
+        run = PreparationRun(
+            [commands_for(step, {}) for step in wanted],
+            CommandRunner(failures=None),
+            PreparationRuns(where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
         )
-        await run.go()
+        await run.execute()
         during, pid = runs("san.service", "log\\x2din.service", "scene.service"), int((where / "pid").read_text())
         cgroup = Path(f"/proc/{pid}/cgroup").read_text()
-        left = await run.take_back()
+        left = await run.roll_back()
         after = runs("san.service", "scene.service")
         units = sorted(run.units)
         return {
@@ -54,12 +54,12 @@ def steps(where: Path) -> dict[str, Any]:
 
 def failing(where: Path) -> dict[str, Any]:
     async def play() -> str:
-        run = Run(
-            [work_of(Step(StepKind.UNIT, ("broken.service",)), {})],
-            Commands(failures=None),
-            Runs(where, lambda *_: None, lambda _: False, commands=Commands(failures=None)),
+        run = PreparationRun(
+            [commands_for(PrepareStep(StepKind.UNIT, ("broken.service",)), {})],
+            CommandRunner(failures=None),
+            PreparationRuns(where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
         )
-        await run.go()
+        await run.execute()
         return run.failure
 
     return {"why": asyncio.run(play())}
@@ -70,7 +70,7 @@ def verbatim(where: Path) -> list[str]:
     echo = ("/usr/bin/printf", "%s\\n", *os.fsdecode((where / "words").read_bytes()).split("\n"))
 
     async def play() -> list[bytes]:
-        child = await Commands(failures=None).talk(echo)
-        return [(await Commands(failures=None).run(echo, 60)).heard, (await child.communicate())[0]]
+        child = await CommandRunner(failures=None).start_interactive(echo)
+        return [(await CommandRunner(failures=None).run(echo, 60)).output, (await child.communicate())[0]]
 
     return [os.fsdecode(each) for each in asyncio.run(play())]

@@ -10,11 +10,11 @@ from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.disks.volumes import volume_name
 from enforcer.storage import mounts
 from enforcer.umount import release
-from enforcer.umount.node_stacks import NodeStacks, Told
+from enforcer.umount.node_stacks import DaemonSnapshot, NodeStacks
 from enforcer.umount.plan import shown
-from enforcer.umount.planner import Scene
-from enforcer.umount.users.namespaces import Namespace
-from enforcer.umount.users.subject import Mounts
+from enforcer.umount.planner import MountSnapshot
+from enforcer.umount.users.namespaces import MountNamespace
+from enforcer.umount.users.subject import NamespaceMounts
 from enforcer.util.errors import EnforcerError
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine, lv_uuid
@@ -78,18 +78,18 @@ class Node(Machine):
         return replace(device, resources=own, below=(), system=self.system.get(device.dev, ""))
 
     def devices(self):
-        return tuple(map(self._as_told, self.ids().all()))
+        return tuple(map(self._as_told, self.ids().resolve_all()))
 
     def scene(self, elsewhere=()):
         for name, kernel_name in self.maps.items():
             holders = len([*(self.dirs[kernel_name] / "holders").iterdir()])
             is_mounted = any(each.dev == self.dev(name) for each in (*self.mounted, *elsewhere))
             self.disks.mapper.opens[self.dev(name)] = holders + is_mounted + self.opened.count(name)
-        spaces = Namespace("mnt:[1]", 0, tuple(self.mounted)), Namespace("mnt:[2]", 7, tuple(elsewhere))
-        return Scene(Mounts(spaces), (9,) * (self.root / "proc/9").exists(), self.root)
+        spaces = MountNamespace("mnt:[1]", 0, tuple(self.mounted)), MountNamespace("mnt:[2]", 7, tuple(elsewhere))
+        return MountSnapshot(NamespaceMounts(spaces), (9,) * (self.root / "proc/9").exists(), self.root)
 
     def look(self, ending=(), elsewhere=()):
-        told = Told(self.devices(), self.leases, **self.told)
+        told = DaemonSnapshot(self.devices(), self.leases, **self.told)
         return NodeStacks(told, self.scene(elsewhere), ending, self.disks, self._cibadmin)
 
     def plan(self, name):

@@ -13,7 +13,7 @@ from typing import Any
 from lab_umount import command, plan, start
 from lab_uses import mount, run
 
-from enforcer.linux.systemd import Systemd
+from enforcer.linux.systemd import SystemdBus
 from enforcer.umount import unit_facts
 
 PREFIX = ("t-", r"t\x2d")
@@ -79,10 +79,10 @@ def by_the_bus(where: Path) -> list[Any]:
     found = []
     for user in (0, 65534):
         os.seteuid(user)
-        with contextlib.closing(Systemd(60)) as systemd:
+        with contextlib.closing(SystemdBus(60)) as systemd:
             while True:
                 with contextlib.suppress(OSError):  # systemd has not joined the bus yet
-                    names = systemd.active([r"t*.service"])
+                    names = systemd.active_units([r"t*.service"])
                     break
                 time.sleep(0.05)
             found.append([names, systemd.get(names[0], "RequiresMountsFor"), systemd.get(names[0], "NoSuchKey")])
@@ -93,6 +93,6 @@ def by_the_bus(where: Path) -> list[Any]:
 def only_planned(where: Path) -> list[Any]:
     """Who is in the way while nothing is stopped, and the state of the units that containers name in their labels."""
     in_the_way = plan(_begin(where, json.loads((where / "start").read_text())))["in_the_way"]
-    with unit_facts.of_node(Path("/"), 60) as units:
+    with unit_facts.open_units(Path("/"), 60) as units:
         labels = ("t-db.service", "web", "web.app", "web@.service", "@.service", "web.service")
         return [in_the_way, [units.get(label, {}).get("ActiveState") for label in labels]]

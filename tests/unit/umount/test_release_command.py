@@ -13,11 +13,11 @@ from lab_release import A, B, Node
 from enforcer.boot.fstab import layers
 from enforcer.cli.commands import umount, uses
 from enforcer.cli.main import main
-from enforcer.cli.release import ThisSite
-from enforcer.frontend.control_client import Client
+from enforcer.cli.release import LocalReleaseSite
+from enforcer.frontend.control_client import ControlClient
 from enforcer.umount import carry_out, places, planner, releasing, stacks_below
-from enforcer.umount.plan import Plan, Step
-from enforcer.umount.users.subject import Subject
+from enforcer.umount.plan import UmountPlan, UmountStep
+from enforcer.umount.users.subject import UseSubject
 from enforcer.util.errors import NotListening
 
 
@@ -63,11 +63,11 @@ def node(tmp_path, monkeypatch, capsys):
     made.command = command
     monkeypatch.chdir("/")
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    monkeypatch.setattr(Client, "ask", lambda _, *question: made.ask(*question))
+    monkeypatch.setattr(ControlClient, "ask", lambda _, *question: made.ask(*question))
     monkeypatch.setattr(umount, "_scene", made.scene)
-    monkeypatch.setattr(uses, "subject", lambda *_: Subject(frozenset()))
-    monkeypatch.setattr(places, "of", lambda *_: (made.mounted[0],))
-    monkeypatch.setattr(planner, "make", lambda *_: Plan("/srv", (Step(("umount", "/srv"), 1.0),)))
+    monkeypatch.setattr(uses, "resolve_subject", lambda *_: UseSubject(frozenset()))
+    monkeypatch.setattr(places, "find", lambda *_: (made.mounted[0],))
+    monkeypatch.setattr(planner, "make", lambda *_: UmountPlan("/srv", (UmountStep(("umount", "/srv"), 1.0),)))
     monkeypatch.setattr(planner, "still_alive", lambda *_: ())
     monkeypatch.setattr(stacks_below, "DiskAccess", lambda **_: made.disks)
     monkeypatch.setattr(releasing, "_GRACE_S", 0)
@@ -106,12 +106,12 @@ def test_without_the_option_the_stack_is_only_mentioned_and_a_later_release_find
     assert code == 0 and node.ran == ["umount"]
     assert "the md array /dev/md0 still runs" in said and "to release it: enforcer umount --release /srv" in said
     node.write("dev/vg/v", "")
-    monkeypatch.setattr("enforcer.umount.users.subject.Mounts.where", lambda *_: (None, node.dev("vg-v")))
+    monkeypatch.setattr("enforcer.umount.users.subject.NamespaceMounts.locate", lambda *_: (None, node.dev("vg-v")))
     assert node.command(*confirmed(node, "--release"))[0] == 0 and node.ran[1:] == [*["lvchange"] * 3, "mdadm"]
 
 
 @pytest.mark.parametrize(("fault", "code"), [({"has_daemon": False}, 7), ({"trouble": "no leader"}, 1)])
-def test_a_release_does_not_begin_without_daemon_or_store_but_an_umount_does(node, fault, code):
+def test_a_release_does_not_start_without_daemon_or_store_but_an_umount_does(node, fault, code):
     vars(node).update(fault)
     assert node.command("--release", "/srv")[0] == code and node.ran == []
     assert node.command(*confirmed(node)) == (0, "umount /srv\n/srv is unmounted\n")
@@ -148,5 +148,5 @@ def test_a_line_whose_directory_leads_through_a_link_is_unmounted_and_found_agai
 def test_the_array_below_a_stopped_volume_is_found_by_its_uuid_and_not_by_its_old_number(node, name, uuid, paths):
     node.write("dev/md0", "")
     node.write(layers.FILE, json.dumps({"lines": {"/dev/vg/v": [[layers.MD, name, str(UUID(bytes=uuid)), False]]}}))
-    site = ThisSite(None, node.root)
+    site = LocalReleaseSite(None, node.root)
     assert [*site.devices_of(site.line_of("/srv"))] == paths

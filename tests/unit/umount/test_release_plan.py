@@ -10,9 +10,9 @@ from lab_release import A, Node
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts
-from enforcer.storage.pools.zfs import Config
+from enforcer.storage.pools.zfs import ZfsConfig
 from enforcer.umount import node_stacks, release
-from enforcer.umount.plan import Plan, Release, Step, shown
+from enforcer.umount.plan import ReleasePlan, UmountPlan, UmountStep, shown
 
 ARRAY = "mdadm --stop /dev/md0"
 
@@ -152,8 +152,8 @@ def test_a_zfs_pool_is_exported_with_its_last_dataset_unless_it_is_pacemakers(no
         planned = release.plan((), [*look.zfs_pools(["tank"])], look, 1.0)
         return [shown(step.command) for step in planned.steps], planned.keeps, planned.resources
 
-    monkeypatch.setattr(node.disks.zfs, "all", lambda: {b"tank": Config(None, (b"/dev/sda",))})
-    monkeypatch.setattr(mounts, "node", lambda *_: [node.dev("sda")])
+    monkeypatch.setattr(node.disks.zfs, "configs", lambda: {b"tank": ZfsConfig(None, (b"/dev/sda",))})
+    monkeypatch.setattr(mounts, "device_at", lambda *_: [node.dev("sda")])
     node.mounted = [mounts.Mount(n, DevNum(0, 50 + n), b"/%d" % n, "zfs", b"tank/%d" % n, b"rw") for n in range(2)]
     assert plan() == ([], ("the ZFS pool tank is not exported: tank/1 is mounted at /1",), {A})
     node.mounted.pop()
@@ -162,6 +162,6 @@ def test_a_zfs_pool_is_exported_with_its_last_dataset_unless_it_is_pacemakers(no
 
 
 def test_the_digest_covers_the_steps_of_the_release_but_not_its_reasons():
-    plain = Plan("/srv", (Step(("umount", "/srv"), 1.0),))
-    assert replace(plain, release=Release(keeps=("a use",))).digest == plain.digest
-    assert replace(plain, release=Release((Step(("mdadm", "--stop"), 1.0),))).digest != plain.digest
+    plain = UmountPlan("/srv", (UmountStep(("umount", "/srv"), 1.0),))
+    assert replace(plain, release=ReleasePlan(keeps=("a use",))).digest == plain.digest
+    assert replace(plain, release=ReleasePlan((UmountStep(("mdadm", "--stop"), 1.0),))).digest != plain.digest

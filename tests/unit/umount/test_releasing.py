@@ -9,14 +9,14 @@ import pytest
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.umount import releasing
-from enforcer.umount.carry_out import Failed
-from enforcer.umount.node_stacks import Told
-from enforcer.umount.plan import Release, Step
+from enforcer.umount.carry_out import UmountStepFailed
+from enforcer.umount.node_stacks import DaemonSnapshot
+from enforcer.umount.plan import ReleasePlan, UmountStep
 from enforcer.util.errors import EnforcerError
 
 DISK, POOL, OTHER = ResourceId("wwn-1"), ResourceId("name:pool:md-1"), ResourceId("wwn-2")
-STEPS = Step(("lvchange",), 60.0), Step(("mdadm",), 60.0)
-PLAN = Release(STEPS, stopped=frozenset({"vg/v", "/dev/md0"}), resources=frozenset({DISK}))
+STEPS = UmountStep(("lvchange",), 60.0), UmountStep(("mdadm",), 60.0)
+PLAN = ReleasePlan(STEPS, stopped=frozenset({"vg/v", "/dev/md0"}), resources=frozenset({DISK}))
 
 
 class Node:
@@ -36,15 +36,17 @@ class Node:
         if self.now_s < self.silent_s:
             raise EnforcerError("the lease store does not answer")
         held = {each: frozenset({POOL} if each == DISK else ()) for each, s in self.until.items() if self.now_s < s}
-        return Told((), held, reasons=self.reasons)
+        return DaemonSnapshot((), held, reasons=self.reasons)
 
     def _run(self, command, _within_s):
         self.ran += [command[0]] * (command[0] != "udevadm")
         if 0 < self.ran.count(command[0]) <= self.refusals.get(command[0], 0):
-            raise Failed(f"{command[0]} fails: busy")
+            raise UmountStepFailed(f"{command[0]} fails: busy")
 
     def release(self):
-        made = releasing.Releasing(self.plan, self._ask, self._run, lambda _: None, lambda: self.now_s >= self.ended_s)
+        made = releasing.ReleaseExecutor(
+            self.plan, self._ask, self._run, lambda _: None, lambda: self.now_s >= self.ended_s
+        )
         return made.carry_out(PLAN, 60.0)
 
 
@@ -55,7 +57,7 @@ def node(monkeypatch):
 
 
 def test_it_waits_for_the_leases_of_the_disks_and_of_their_pool_and_for_no_other(node):
-    assert node.release() == releasing.Released(["lvchange", "mdadm"]) and 8 <= node.now_s < 9
+    assert node.release() == releasing.ReleaseResult(["lvchange", "mdadm"]) and 8 <= node.now_s < 9
 
 
 def test_a_stop_is_tried_again_and_one_that_keeps_failing_spares_the_layers_below(node):
@@ -82,7 +84,7 @@ def test_nothing_stops_that_was_not_confirmed(node):
 
 def test_a_reason_does_not_count_if_the_lease_has_gone_as_after_a_move_by_pacemaker(node):
     node.until, node.plan = {}, lambda: replace(PLAN, steps=(), keeps=("Pacemaker manages it",))
-    assert node.release() == releasing.Released()
+    assert node.release() == releasing.ReleaseResult()
 
 
 def test_a_lease_that_stays_is_named_with_the_reason_of_the_daemon(node):

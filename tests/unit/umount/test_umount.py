@@ -12,7 +12,7 @@ import pytest
 from lab_systemd import service
 
 from enforcer.storage.mounts import parse
-from enforcer.umount.planner import mounted_again
+from enforcer.umount.planner import automount_warning
 
 pytestmark = [
     pytest.mark.thorough,
@@ -67,7 +67,7 @@ def test_the_plan_names_each_command_in_order(everybody: dict[str, Any]) -> None
     ]
 
 
-def test_it_is_unmounted_and_only_who_was_named_has_stopped(everybody: dict[str, Any]) -> None:
+def test_it_is_unmounted_and_only_what_was_named_has_stopped(everybody: dict[str, Any]) -> None:
     code, said, wrong = everybody["done"]
     assert (code, wrong, everybody["mounted"]) == (0, "", ["", ""])
     assert "to undo it: systemctl start -- db.socket db.service\n" in said
@@ -81,7 +81,7 @@ def test_another_plan_than_the_confirmed_one_does_nothing(everybody: dict[str, A
     assert everybody["still"] == everybody["first"]
 
 
-def test_nothing_is_done_while_a_program_is_in_the_way_that_nobody_manages(everybody: dict[str, Any]) -> None:
+def test_nothing_is_done_while_an_unmanaged_program_blocks(everybody: dict[str, Any]) -> None:
     (said,) = everybody["blocked"]["in_the_way"]
     assert "intruder): this command runs in it" in said
     code, _, wrong = everybody["refused"]
@@ -106,7 +106,7 @@ def test_ctrl_c_ends_it_after_the_step_and_starts_again_what_was_stopped(tmp_pat
     assert set(found["after"]) == set(found["before"])
 
 
-def test_the_way_is_cleared_for_who_waits_in_the_kernel_and_everything_runs_again_if_he_fails(tmp_path: Path) -> None:
+def test_blockers_stop_for_a_caller_waiting_in_the_kernel_and_all_run_again_if_it_fails(tmp_path: Path) -> None:
     found = play("waiting", tmp_path, everyone(tmp_path))
     everybody_runs = ["bystander.service", "db.service", "db.socket", "needs.service", "web.service"]
     report = found["report "]
@@ -128,7 +128,7 @@ def test_on_a_terminal_it_asks(tmp_path: Path) -> None:
     assert found["y"][0] == 0 and "is unmounted" in found["y"][1] and not found["y"][2]
 
 
-def test_who_may_not_be_stopped_or_could_not_be_started_again_is_no_step(tmp_path: Path) -> None:
+def test_a_unit_that_may_not_be_stopped_or_could_not_be_started_again_is_no_step(tmp_path: Path) -> None:
     units = {
         "corosync.service": in_db(tmp_path),
         "under-sbd.service": in_db(tmp_path),
@@ -172,23 +172,23 @@ def test_what_the_node_needs_and_what_is_no_mount_point_is_refused(tmp_path: Pat
     assert said["/no"].endswith("/no: No such file or directory")
 
 
-def test_a_copy_of_the_mount_that_keeps_the_lease_is_told(tmp_path: Path) -> None:
+def test_a_copy_of_the_mount_that_keeps_the_lease_is_reported(tmp_path: Path) -> None:
     in_the_way, code, said, _ = play("elsewhere", tmp_path)
     assert (in_the_way, code) == ([], 0)
     where = f"{tmp_path}/db in the mount namespace of scene.service"
     assert f"but its lease stays here for now: {where}\n" in said
 
 
-def test_an_automounter_that_would_mount_it_again_is_told() -> None:
+def test_an_automounter_that_would_mount_it_again_is_reported() -> None:
     """This kernel has no autofs, so by a table of mounts alone."""
     waits, db, other = parse(
         b"30 1 0:40 / /srv/my-db rw - autofs systemd-1 rw\n"
         b"31 30 8:17 / /srv/my-db rw - ext4 /dev/sdb1 rw\n"
         b"32 1 8:18 / /srv/other rw - ext4 /dev/sdb2 rw\n"
     )
-    (said,) = mounted_again(db, (waits, db, other))
+    (said,) = automount_warning(db, (waits, db, other))
     assert said.endswith(r"systemctl stop 'srv-my\x2ddb.automount'")
-    assert mounted_again(other, (waits, db, other)) == ()
+    assert automount_warning(other, (waits, db, other)) == ()
 
 
 def test_below_it_only_the_users_of_that_very_mount_count(tmp_path: Path) -> None:

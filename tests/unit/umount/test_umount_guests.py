@@ -12,12 +12,12 @@ import pytest
 
 from enforcer.storage.mounts import parse
 from enforcer.umount import guests, planner
-from enforcer.umount.plan import Command, Resource, Stop
+from enforcer.umount.plan import ClusterResource, Command, ResourceStop
 from enforcer.umount.users import managers
-from enforcer.umount.users.answer import Answer
-from enforcer.umount.users.namespaces import Namespace
-from enforcer.umount.users.owners import Kind, Owner
-from enforcer.umount.users.subject import Mounts, Subject
+from enforcer.umount.users.answer import UseReport
+from enforcer.umount.users.namespaces import MountNamespace
+from enforcer.umount.users.owners import Owner, OwnerKind
+from enforcer.umount.users.subject import NamespaceMounts, UseSubject
 
 ID, UUID = "ab" * 32, "0f0e0d0c-0b0a-4908-8706-050403020100"
 PAYLOAD, CONMON, MAIN = 10, 11, 12
@@ -53,18 +53,18 @@ class Node:
     def plan(self) -> list[Command | str]:
         """The commands before the umount, and who is in the way."""
         inside = parse(b"3 3 8:16 /box /data rw - ext4 /dev/sdb rw\n")
-        mounts = Mounts((Namespace("own", 0, OWN), Namespace("box", PAYLOAD, inside)))
-        plan = planner.make(OWN[1:], planner.Scene(mounts, (), self.root), planner.Wish(60))
-        return [*(step.command for step in plan.steps[:-1]), *plan.in_the_way]
+        mounts = NamespaceMounts((MountNamespace("own", 0, OWN), MountNamespace("box", PAYLOAD, inside)))
+        plan = planner.make(OWN[1:], planner.MountSnapshot(mounts, (), self.root), planner.UmountOptions(60))
+        return [*(step.command for step in plan.steps[:-1]), *plan.blockers]
 
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     made = Node(tmp_path)
     monkeypatch.setattr(managers, "output", lambda *_: json.dumps([made.facts]).encode())
-    monkeypatch.setattr(planner.unit_facts, "of_node", lambda *_: nullcontext({"box.service": made.unit}))
-    monkeypatch.setattr(planner, "_uses", lambda *_: (Answer(Subject(frozenset())), []))
-    monkeypatch.setattr(Mounts, "where", lambda self, path: (self.by_text(path).dev, None))
+    monkeypatch.setattr(planner.unit_facts, "open_units", lambda *_: nullcontext({"box.service": made.unit}))
+    monkeypatch.setattr(planner, "_uses", lambda *_: (UseReport(UseSubject(frozenset())), []))
+    monkeypatch.setattr(NamespaceMounts, "locate", lambda self, path: (self.by_text(path).dev, None))
     return made
 
 
@@ -121,16 +121,16 @@ def test_a_service_runs_a_container_without_a_label(node: Node, main: int, comma
 
 
 def test_a_service_of_the_cluster_is_not_passed_by(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = planner._Cluster(planner.Scene(Mounts(()), ()), ())
+    cluster = planner._ClusterResources(planner.MountSnapshot(NamespaceMounts(()), ()), ())
     cluster._units = {"box.service": "box"}
-    monkeypatch.setattr(planner, "_Cluster", lambda *_: cluster)
+    monkeypatch.setattr(planner, "_ClusterResources", lambda *_: cluster)
     node.process(CONMON, SERVICE)
     assert "Pacemaker manages it" in node.plan()[-1]
 
 
 def test_the_cluster_may_not_stop_a_host_of_other_guests(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    leaving = frozenset(Resource(name, f"systemd:{name}", frozenset()) for name in ("libvirt-guests", "nginx"))
-    monkeypatch.setattr(planner._Cluster, "stop", lambda *_: Stop(left=leaving))
+    leaving = frozenset(ClusterResource(name, f"systemd:{name}", frozenset()) for name in ("libvirt-guests", "nginx"))
+    monkeypatch.setattr(planner._ClusterResources, "stop", lambda *_: ResourceStop(left=leaving))
     node.process(CONMON, "/machine.slice/conmon.scope")
     assert [each for each in node.plan() if isinstance(each, str)] == [
         "Pacemaker would stop libvirt-guests.service, but other virtual machines or containers could stop with it"
@@ -154,13 +154,15 @@ def test_what_an_unknown_agent_has_started_is_only_named(node: Node, unit: str) 
 )
 def test_a_machine_is_stopped_by_its_uuid(node: Node, state: str, persistent: str, trouble: str) -> None:
     said = f"Id:   3\nName:   a: b\nState:   {state}\nPersistent:   {persistent}\n\n".encode()
-    found = guests.find(Owner(Kind.VIRTUAL_MACHINE, "ab"), node.process(20, "/", f"kvm -uuid {UUID}"), lambda _: said)
-    assert found and (found.name, found.trouble) == ("a: b", trouble)
+    found = guests.find(
+        Owner(OwnerKind.VIRTUAL_MACHINE, "ab"), node.process(20, "/", f"kvm -uuid {UUID}"), lambda _: said
+    )
+    assert found and (found.name, found.problem) == ("a: b", trouble)
     step = found.step(60)
     assert (step.command[2:], step.undo[0][2:]) == (("shutdown", UUID), ("start", UUID))
-    assert step.until and step.until.says == "shut off"
+    assert step.until and step.until.output == "shut off"
 
 
 def test_a_machine_of_another_manager_or_one_that_has_ended_is_no_guest(node: Node) -> None:
     for process in (node.process(20, "/", "kvm -id 100"), node.root / "proc/21"):
-        assert guests.find(Owner(Kind.VIRTUAL_MACHINE, "100"), process) is None
+        assert guests.find(Owner(OwnerKind.VIRTUAL_MACHINE, "100"), process) is None

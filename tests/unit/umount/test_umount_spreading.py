@@ -13,7 +13,7 @@ import pytest
 from lab_systemd import service
 
 from enforcer.umount import never
-from enforcer.umount.units import USES, Stops, mount_unit
+from enforcer.umount.units import USES, UnitStops, mount_unit
 
 SCENES = Path(__file__).parent / "lab_spreading.py"
 PLAIN = "[Unit]\nDefaultDependencies=no\n"
@@ -81,7 +81,7 @@ def test_what_would_start_it_again_is_stopped_or_named(tmp_path: Path) -> None:
 
 @real
 @pytest.mark.thorough
-def test_a_stop_that_would_reach_too_far_is_in_the_way(tmp_path: Path) -> None:
+def test_a_stop_that_would_reach_too_far_is_a_blocker(tmp_path: Path) -> None:
     there, db = f"WorkingDirectory={tmp_path}/db", mount_unit(bytes(tmp_path / "db"))
     other, spare = (mount_unit(bytes(tmp_path / name)) for name in ("other-fs", "spare-fs"))
     tmpfs = "\n[Mount]\nWhat=none\nType=tmpfs\nWhere="
@@ -110,7 +110,7 @@ def test_a_stop_that_would_reach_too_far_is_in_the_way(tmp_path: Path) -> None:
 
 @real
 @pytest.mark.thorough
-def test_systemds_helpers_for_one_filesystem_or_one_service_are_not_in_the_way(tmp_path: Path) -> None:
+def test_systemds_helpers_for_one_filesystem_or_one_service_do_not_block(tmp_path: Path) -> None:
     db = mount_unit(bytes(tmp_path / "db"))
     grow, journal = "systemd-growfs@db.service", "systemd-journald@db.socket"  # of x-systemd.growfs and LogNamespace=
     units = {
@@ -126,7 +126,7 @@ def test_systemds_helpers_for_one_filesystem_or_one_service_are_not_in_the_way(t
 
 @real
 @pytest.mark.thorough
-def test_an_end_that_sets_off_an_action_is_in_the_way_and_a_label_may_be_no_unit(tmp_path: Path) -> None:
+def test_an_end_that_sets_off_an_action_is_a_blocker_and_a_label_may_be_no_unit(tmp_path: Path) -> None:
     db = mount_unit(bytes(tmp_path / "db"))
     units = {
         "t-db.service": idle("SuccessAction=exit", f"WorkingDirectory={tmp_path}/db"),
@@ -161,16 +161,16 @@ def test_a_user_gets_the_same_answers_through_the_bus_daemon(tmp_path: Path) -> 
     ],
 )
 def test_a_host_of_guests_is_never_stopped(name: str) -> None:
-    assert never.why_not(f"{name}.service") == never.TAKES_GUESTS
+    assert never.protection_reason(f"{name}.service") == never.TAKES_GUESTS
 
 
 @pytest.mark.parametrize("name", ["postgresql@15-main", "docker-registry", "xenon", "container-web"])
 def test_a_service_with_a_similar_name_may_be_stopped(name: str) -> None:
-    assert not never.why_not(f"{name}.service")
+    assert not never.protection_reason(f"{name}.service")
 
 
 def test_a_mount_unit_is_recognised_by_its_escaped_name() -> None:
     units = {"db.service": {"LoadState": "loaded", "ActiveState": "active", "RequiredBy": r"srv-a\x2db.mount"}}
-    stops = Stops(units, never.why_not, (), {mount_unit(b"/srv/a-b")})
+    stops = UnitStops(units, never.protection_reason, (), {mount_unit(b"/srv/a-b")})
     stops.add_all({"db.service": USES})
-    assert stops.in_the_way == [r"srv-a\x2db.mount depends on db.service, but it could not be started again"]
+    assert stops.blockers == [r"srv-a\x2db.mount depends on db.service, but it could not be started again"]

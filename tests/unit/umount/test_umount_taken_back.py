@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.umount.carry_out import Run
-from enforcer.umount.plan import Plan, Step
+from enforcer.umount.carry_out import PlanExecutor
+from enforcer.umount.plan import UmountPlan, UmountStep
 
 
 def nobody_knows() -> tuple[str, ...]:
@@ -16,17 +16,21 @@ def nobody_knows() -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize("last", ["false", "no-such-program"])
-def test_everything_is_taken_back_even_if_nobody_can_say_who_is_in_the_way(tmp_path: Path, last: str) -> None:
+def test_everything_is_undone_even_if_the_blockers_cannot_be_determined(tmp_path: Path, last: str) -> None:
     outer, inner = str(tmp_path / "outer"), str(tmp_path / "outer/inner")
-    steps = [Step(("mkdir", each), 60, undo=(("rmdir", each),)) for each in (outer, inner)]
-    outcome = Run(lambda _: None, lambda: False, nobody_knows).carry_out(Plan("", (*steps, Step((last,), 60))))
+    steps = [UmountStep(("mkdir", each), 60, undo=(("rmdir", each),)) for each in (outer, inner)]
+    outcome = PlanExecutor(lambda _: None, lambda: False, nobody_knows).carry_out(
+        UmountPlan("", (*steps, UmountStep((last,), 60)))
+    )
     assert last in outcome.why and outcome.left == []
     assert outcome.undone == [f"rmdir {inner}", f"rmdir {outer}"]
     assert not Path(outer).exists()
 
 
-def test_what_cannot_be_taken_back_is_told_and_the_rest_is(tmp_path: Path) -> None:
+def test_what_cannot_be_undone_is_reported_and_the_rest_is(tmp_path: Path) -> None:
     made = str(tmp_path / "made")
-    steps = (Step(("mkdir", made), 60, undo=(("rmdir", made),)), Step(("true",), 60, undo=(("false",),)))
-    outcome = Run(lambda _: None, lambda: False, tuple).carry_out(Plan("", (*steps, Step(("false",), 60))))
+    steps = (UmountStep(("mkdir", made), 60, undo=(("rmdir", made),)), UmountStep(("true",), 60, undo=(("false",),)))
+    outcome = PlanExecutor(lambda _: None, lambda: False, tuple).carry_out(
+        UmountPlan("", (*steps, UmountStep(("false",), 60)))
+    )
     assert (outcome.left, outcome.undone) == (["false"], [f"rmdir {made}"])

@@ -134,7 +134,7 @@ def test_what_needs_it_alone_is_refused_by_name(mounted: None, story: Story, clu
     assert not cluster.disk.writes_of(two, since=mark)
 
 
-def test_who_has_it_alone_keeps_the_cluster_out(
+def test_a_node_that_has_it_alone_keeps_the_cluster_out(
     gfs2: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:
     dev = story.part(two)

@@ -13,7 +13,7 @@ udevadm trigger {}; udevadm settle; udevadm control --exit"""
 CLAIM = "import os, time; os.open('{}', os.O_RDONLY | os.O_EXCL); print('claimed', flush=True); time.sleep(600)"
 
 
-def test_multipath_hears_only_of_this_nodes_uses_and_other_tools_of_all(spoils, story, cluster, one, two):
+def test_multipath_learns_only_of_this_nodes_uses_and_other_tools_of_all(spoils, story, cluster, one, two):
     path = two.device(cluster.twin)
     two.put("/etc/multipath.conf", "defaults {\n find_multipaths smart\n}\n")
     two.run(UDEV.format(" ".join(two.paths(cluster.twin))), 120, check=True)

@@ -94,7 +94,7 @@ def test_a_lun_is_refused_by_every_name_that_it_has(
     cluster.wait_free(one, one.paths(cluster.twin)[0])
 
 
-def test_through_the_map_it_is_used_and_given_back(maps: None, story: Story, two: Node, cluster: Cluster) -> None:
+def test_through_the_map_it_is_used_and_released(maps: None, story: Story, two: Node, cluster: Cluster) -> None:
     story.works(two, f"mount -t ext4 {MAP} {ways.MOUNT_POINT}")
     name = _name(two)
     assert cluster.state_of(two, name)["uses"] >= 1
@@ -191,7 +191,7 @@ def test_a_map_in_use_that_lost_all_paths_keeps_the_lease(
     cluster.wait_free(two, _name(two))
 
 
-def test_what_is_mounted_on_a_map_when_enforcement_begins_is_leased_and_given_back(
+def test_what_is_mounted_on_a_map_when_enforcement_begins_is_leased_and_released(
     maps: None, story: Story, one: Node, two: Node, cluster: Cluster
 ) -> None:
     story.works(two, GATE_DOWN)

@@ -29,7 +29,7 @@ def test_a_raw_writer_that_leaves_it_marked_as_mounted_gives_no_veto(story: Stor
     used(story, two)
 
 
-def test_the_other_node_is_refused_and_told_why(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
+def test_the_other_node_is_refused_and_learns_why(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
     used(story, one)
     cluster.stop_daemon(two)
     story.works(two, f"cd {CHECKOUT}; {sys.executable} -m enforcer.daemon.main --detach", 120)

@@ -109,7 +109,7 @@ tell("ours", "sas.60014050000000b1")
 """
 
 
-def test_a_real_target_tells_who_holds_its_reservation(one: Node, story: Story) -> None:
+def test_a_real_target_reports_who_holds_its_reservation(one: Node, story: Story) -> None:
     """Two initiators of one LIO target in one guest; either is asked, on a descriptor that is open for reading."""
     story.works(one, TARGET)
     try:

@@ -91,7 +91,7 @@ def test_a_disk_that_somebody_writes_disagrees_with_a_store_that_says_free(blind
     assert "the store says that nobody holds it, but its MMP block" in said and "being written now" in said
 
 
-def test_both_nodes_shout(twice: Twice, cluster: Cluster) -> None:
+def test_both_nodes_raise_the_alarm(twice: Twice, cluster: Cluster) -> None:
     for node, clause in zip(cluster.nodes, ("on node-2, which has no lease", "leased to node-1"), strict=True):
         reason = noted(cluster, node, twice.since[node.name], "conflict")
         assert reason.startswith(LOUD) and clause in reason, (node.name, reason)
@@ -108,7 +108,7 @@ def test_nothing_new_begins_on_either(twice: Twice, cluster: Cluster) -> None:
         assert len(told) >= 2 and all("in use on two nodes" in record["reason"] for record in told), told
 
 
-def test_who_shows_it_on_both_in_80_columns(twice: Twice, cluster: Cluster) -> None:
+def test_the_who_command_shows_it_on_both_in_80_columns(twice: Twice, cluster: Cluster) -> None:
     for node in cluster.nodes:
         name = twice.dev[node.name]
         found = who(cluster, node, name)
@@ -145,7 +145,7 @@ def test_it_is_over_when_one_use_ends(twice: Twice, story: Story, cluster: Clust
     story.refused(two, ways.MOUNTS[0], twice.dev[two.name], "node-1")
 
 
-def test_the_leases_are_given_back_when_the_last_use_ends(twice: Twice, story: Story, cluster: Cluster) -> None:
+def test_the_leases_are_released_when_the_last_use_ends(twice: Twice, story: Story, cluster: Cluster) -> None:
     one, two = cluster.nodes
     story.works(two, "umount --quiet /run/twice; umount /run/mmp")
     story.works(one, f"umount {ways.MOUNT_POINT}")

@@ -93,13 +93,13 @@ def test_what_was_refused_meanwhile_is_in_the_log(dead: Node, cluster: Cluster) 
 
 
 @pytest.mark.ci
-def test_an_umount_gives_the_lease_back_after_all(story: Story, dead: Node, cluster: Cluster) -> None:
+def test_an_umount_releases_the_lease_after_all(story: Story, dead: Node, cluster: Cluster) -> None:
     story.works(dead, "umount /run/live")
     cluster.wait_free(dead, story.part(dead))
 
 
 @pytest.mark.ci
-def test_the_lease_of_what_was_unmounted_meanwhile_is_given_back(story: Story, dead: Node, cluster: Cluster) -> None:
+def test_the_lease_of_what_was_unmounted_meanwhile_is_released(story: Story, dead: Node, cluster: Cluster) -> None:
     cluster.wait_free(dead, story.part(dead, 2))
 
 
@@ -114,7 +114,7 @@ def stopped(story: Story, two: Node, cluster: Cluster) -> Iterator[Node]:
     cluster.ready(two)
 
 
-def test_a_mistake_without_a_copy_keeps_the_daemon_down_and_the_gate_shut(stopped: Node, cluster: Cluster) -> None:
+def test_an_error_without_a_copy_keeps_the_daemon_down_and_the_gate_shut(stopped: Node, cluster: Cluster) -> None:
     stopped.put("/run/policy.d/20-more.toml", '[[rule]]\nid = "more"\nmode = "enforced"\non = ["mount"]\n')
     stopped.run("rm /var/lib/enforcer/last-policy.json", check=True)
     outcome = stopped.run("bash /run/start-enforcerd; rc=$?; tail -n 5 /run/enforcerd.log; exit $rc")

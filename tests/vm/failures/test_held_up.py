@@ -154,7 +154,7 @@ def test_with_all_of_it_at_once_a_restart_takes_its_usual_time(refused: str, two
         verdict_s(cluster, two, refused)
 
 
-def test_root_may_look_at_all_filesystems(story: Story, two: Node) -> None:
+def test_root_may_inspect_all_filesystems(story: Story, two: Node) -> None:
     story.works(two, "df")
 
 

@@ -99,7 +99,7 @@ def test_disks_are_mounted_beside_32_busy_processes(trial: Trial) -> None:
     assert not any(outcome.error for outcome in local)
 
 
-def test_the_leases_of_60_umounts_in_a_row_go_back_on_a_busy_node(trial: Trial) -> None:
+def test_the_leases_of_60_umounts_in_a_row_are_released_on_a_busy_node(trial: Trial) -> None:
     trial.all_works([("mount", lun) for lun in trial.luns])
     assert trial.leases() == (LUNS if trial.gate else 0)
     with trial.busy(3):
@@ -107,7 +107,7 @@ def test_the_leases_of_60_umounts_in_a_row_go_back_on_a_busy_node(trial: Trial) 
         trial.leases_go_back(180)
 
 
-def test_a_lease_goes_back_after_a_restart_beside_30000_open_files(trial: Trial) -> None:
+def test_a_lease_is_released_after_a_restart_beside_30000_open_files(trial: Trial) -> None:
     with trial.beside("hold_files", 300, 100):
         assert trial.call("files_held") >= 30_000
         trial.all_works([("mount", trial.luns[7])])

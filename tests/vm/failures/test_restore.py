@@ -19,7 +19,7 @@ MOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT
 WRITE = f"date > {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f"
 
 
-def test_a_node_that_was_away_does_not_believe_a_restored_etcd(story: Story, cluster: Cluster, one: Node, two: Node):
+def test_a_node_that_was_away_does_not_trust_a_restored_etcd(story: Story, cluster: Cluster, one: Node, two: Node):
     one.link(False)
     left = time.monotonic()
     backup = Backup(cluster.lab.etcd, "snapshot with bumped revision")
@@ -56,7 +56,7 @@ def test_a_node_that_was_away_does_not_believe_a_restored_etcd(story: Story, clu
     cluster.wait_free(one, story.part(one))
 
 
-def test_an_unheard_node_keeps_its_luns_until_it_reports(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
+def test_a_node_keeps_its_luns_until_it_has_reported(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
     """Its daemon starts anew meanwhile, so it knows its use only from the kernel."""
     backup = Backup(cluster.lab.etcd, "emptied")
     story.works(two, MOUNT.format(story.part(two)))

@@ -118,7 +118,7 @@ def third(story: Story, cluster: Cluster, one: Node, two: Node) -> Iterator[str]
 
 
 @pytest.mark.ci
-def test_who_loses_the_store_writes_nothing_after_its_session(
+def test_a_node_that_loses_the_store_writes_nothing_after_its_session(
     third: str,
     promising: Node,
     story: Story,

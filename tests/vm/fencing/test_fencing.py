@@ -62,7 +62,7 @@ def granted(cluster: Cluster, node: Node, since: int) -> list[str]:
 
 
 @pytest.mark.ci
-def test_who_writes_on_without_the_store_is_switched_off_and_then_taken_over(
+def test_a_node_that_writes_on_without_the_store_is_switched_off_and_then_taken_over(
     agent: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:
     etcd, disk = cluster.lab.etcd, cluster.xfs

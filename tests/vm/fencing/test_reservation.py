@@ -36,7 +36,7 @@ def promised(cluster: Cluster) -> dict[str, str]:
     return {key.split("/")[4]: r.value["guarantee"] for key, r in found.items() if key.endswith("/node-1")}
 
 
-def test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else(
+def test_a_paused_node_is_taken_over_where_the_storage_refuses_it_and_nowhere_else(
     story: Story, cluster: Cluster, names: tuple[str, str], one: Node, two: Node
 ) -> None:
     mine, theirs = names

@@ -118,7 +118,7 @@ def test_the_uses_of_the_lost_leases_stop_and_those_beside_them_go_on(resumed: R
     assert resumed.writing(marks) == {*KEPT}
 
 
-def test_status_and_the_audit_log_tell_of_each_stop_also_after_a_restart(resumed: Resumed, cluster: Cluster) -> None:
+def test_status_and_the_audit_log_report_each_stop_also_after_a_restart(resumed: Resumed, cluster: Cluster) -> None:
     one = cluster.nodes[0]
     stops = resumed.stops()
     assert len(stops) >= len(TAKEN)

@@ -78,7 +78,7 @@ def test_skipped_programs_do_not_make_the_node_strict(story: Story, two: Node, c
     cluster.wait_free(two, dev)
 
 
-def test_who_may_not_mount_takes_no_lease_by_trying(story: Story, two: Node, cluster: Cluster) -> None:
+def test_a_caller_that_may_not_mount_takes_no_lease_by_trying(story: Story, two: Node, cluster: Cluster) -> None:
     dev, before = two.device(cluster.xfs), cluster.now_ns(two)
     outcome = two.run(
         f"setpriv --reuid 65534 --regid 65534 --clear-groups /run/attempt mount {dev} {ways.MOUNT_POINT} xfs"

@@ -47,7 +47,7 @@ def release(cluster, node, disk):
     cluster.wait_free(node, node.device(disk))
 
 
-def test_each_way_is_refused_on_the_standby_and_works_on_the_holder(request, cluster, story, witness, one, two):
+def test_each_method_is_refused_on_the_standby_and_works_on_the_holder(request, cluster, story, witness, one, two):
     disk = cluster.disk
     has_uring = request.config.getoption("--kernel") == "newest"
     all_ways = (*WAITING, *NOT_WAITING, *[("uring-bsg", "bsg")] * has_uring)

@@ -132,7 +132,7 @@ def test_a_node_that_cannot_enforce_says_why_and_its_pod_is_ready(release: Relea
     assert site.sh(TWO, f"{ALL_FILES} | diff /root/files -") == ""
 
 
-def test_with_audit_a_node_begins_a_trial_under_a_writing_pod(release: Release) -> None:
+def test_with_audit_a_node_starts_a_trial_under_a_writing_pod(release: Release) -> None:
     site = release.site
     assert list(release.events("Installed")) == [ONE]
     assert release.labelled() == []

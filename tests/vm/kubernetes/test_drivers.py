@@ -67,7 +67,7 @@ def test_the_first_reader_of_a_snapshot_has_its_journal_replayed_and_a_second_jo
     assert site.writers(claim, mark) == [] and site.damage(claim) == ""
 
 
-def test_a_pod_is_told_who_has_its_disk_whichever_call_of_its_driver_is_refused(site: Site) -> None:
+def test_a_pod_learns_who_has_its_disk_whichever_call_of_its_driver_is_refused(site: Site) -> None:
     claim = csi_claim(site, "by-driver")
     place = f"/var/lib/kubelet/plugins/lab.example/mounts/{claim.name}"
     encrypt = f"dmsetup create secret --table '0 65536 crypt aes-cbc-plain {'7' * 32} 0 {{}} 0'".format

@@ -64,7 +64,7 @@ def force_detach_in_a_partition(site: Site, claim: Claim) -> None:
 
 
 @PATHS
-def test_a_force_deleted_pod_keeps_its_volume_and_its_successor_is_told_who_has_it(site: Site, paths: int) -> None:
+def test_a_force_deleted_pod_keeps_its_volume_and_its_successor_learns_who_has_it(site: Site, paths: int) -> None:
     claim = site.claim(f"deleted-{paths}", paths=paths)
     force_delete_behind_the_kubelet(site, claim)
 

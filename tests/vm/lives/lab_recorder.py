@@ -30,7 +30,8 @@ _ADD_NEW_DISK = 0x40140921
 
 def _ledger(tables):
     return {
-        str(int.from_bytes(key, sys.byteorder)): bytes(tables.ledger.get(key)).hex() for key in tables.ledger.each_key()
+        str(int.from_bytes(key, sys.byteorder)): bytes(tables.ledger.get(key)).hex()
+        for key in tables.ledger.iter_keys()
     }
 
 
@@ -48,13 +49,13 @@ def _daemon():
         def asked(tid, unique):
             if ask := gate.tables.asks.get(tid):
                 note(ask.asked_ns, bytes(ask), _ledger(gate.tables))
-            answers.asked(tid, unique)
+            answers.on_ask(tid, unique)
 
         def told(event):
             note(event.at_ns, event, None)
             handle(event)
 
-        await serve(gate, SimpleNamespace(asked=asked, interrupted=answers.interrupted), told, lost=lost)
+        await serve(gate, SimpleNamespace(on_ask=asked, on_interrupt=answers.on_interrupt), told, lost=lost)
 
     Gate.serve = overhear
     sys.argv.pop()
@@ -110,10 +111,10 @@ class _Calls:
         self.mount(*devices, way="fsconfig")
 
     def umount(self):
-        supers = set(self.tables.supers.each_key())
+        supers = set(self.tables.supers.iter_keys())
         _run("umount", f"/run/m{self._mounts - 1}")
         self._mounts -= 1
-        while not self._mounts and supers == set(self.tables.supers.each_key()):  # a worker frees the superblock
+        while not self._mounts and supers == set(self.tables.supers.iter_keys()):  # a worker frees the superblock
             time.sleep(0.05)
 
     def open(self, device, flags=0):
@@ -156,7 +157,7 @@ class _Calls:
 
     def answer(self, verb, *words):
         if verb == "states":
-            return [abi.GuardState((self.tables.guard.get(dev) or abi.Guard()).state).name for dev in words]
+            return [abi.GuardState((self.tables.guard.get(dev) or abi.GuardTableEntry()).state).name for dev in words]
         done = {"before": _ledger(self.tables), "error": 0, "began_ns": time.clock_gettime_ns(time.CLOCK_BOOTTIME)}
         try:
             getattr(self, verb)(*words)

@@ -82,7 +82,7 @@ def test_every_version_of_the_superblock_names_its_array(cluster, version):
         s.wait_holders()
 
 
-def test_a_disks_own_lease_admits_md_in_no_way(s):
+def test_a_disks_own_lease_never_admits_md(s):
     s.works(s.one, "mdadm --assemble --run /dev/md0 $A")
     marks = s.mark()
     hold = s.two.spawn(f"exec 9<>{s.names[s.two]['B']}; exec sleep 600")
@@ -232,7 +232,7 @@ def test_a_container_of_ddf_belongs_to_one_node(cluster):
         s.wait_holders()
 
 
-def test_who_and_a_first_policy_name_the_array_with_its_disks(s):
+def test_the_who_command_and_a_first_policy_name_the_array_with_its_disks(s):
     s.works(s.one, "mdadm --assemble /dev/md0 $A $B")
     luns = [f"wwn-0x{disk.wwn:016x}" for disk in s.disks.values()]
     (pool,) = json.loads(s.works(s.two, s.cluster.cli("who books --json")))["pools"]

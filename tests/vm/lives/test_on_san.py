@@ -133,7 +133,7 @@ def test_a_mirror_is_taken_over_by_reservation_with_nobody_typing(san, commands)
     ],
     ids=["md", "zfs"],
 )
-def test_a_look_at_a_pool_evicts_nobody_and_its_start_does(san, commands, look, take):
+def test_a_probe_of_a_pool_evicts_nobody_and_its_start_does(san, commands, look, take):
     s = _running(san, commands)
     s.one.link(False)
     pace.until(60, lambda: {x["liveness"] for x in san.leases(s.two)} == {"preemptible"}, "node-1 stays", every_s=1)

@@ -107,8 +107,10 @@ class _Guest:
         return entry
 
     def _ledger(self, counts):
-        found = {DevNum.from_kernel(int(n)): abi.Ledger.from_buffer_copy(bytes.fromhex(x)) for n, x in counts.items()}
-        return {dev: found.get(dev, abi.Ledger()) for dev in self._names}
+        found = {
+            DevNum.from_kernel(int(n)): abi.LedgerEntry.from_buffer_copy(bytes.fromhex(x)) for n, x in counts.items()
+        }
+        return {dev: found.get(dev, abi.LedgerEntry()) for dev in self._names}
 
 
 def _play(s, story):

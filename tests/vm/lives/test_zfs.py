@@ -57,7 +57,7 @@ def _lose_store(s):
     pace.until(3 * s.cluster.ttl_s, lambda: s.leases()["pool"]["liveness"] != "live", s.leases, every_s=1)
 
 
-def test_a_refusal_says_who_has_the_pool_and_who_shows_its_disks(s):
+def test_a_refusal_says_who_has_the_pool_and_the_who_command_shows_its_disks(s):
     s.works(s.one, f"{IMPORT}; {WRITE}")
     marks = s.mark()
     said = s.on_terminal(s.two, "zpool import -f tank")
@@ -101,7 +101,7 @@ def test_an_offline_disk_stays_with_its_pool_and_comes_back(s):
     assert s.two not in s.writers(marks)
 
 
-def test_a_disks_own_lease_admits_zfs_in_no_way(s, spoils):
+def test_a_disks_own_lease_never_admits_zfs(s, spoils):
     """B is missing when node-1 imports the pool, so node-2 can lease it."""
     s.works(s.two, f"zpool import -o cachefile=/run/cache tank; cp /run/cache /run/boot.cache; {EXPORT}")
     s.wait_holders()

@@ -40,7 +40,7 @@ def test_the_package_says_that_a_reboot_is_needed(site: Site) -> None:
     assert site.sh(FILES) == before
 
 
-def test_setup_sets_the_option_only_when_it_is_told_to(site: Site) -> None:
+def test_setup_sets_the_option_only_when_it_is_asked_to(site: Site) -> None:
     site.sh("tar -cf /root/before.tar /etc/default /boot/grub/grub.cfg")
     before = site.sh(FILES)
     unasked = site.node.run("enforcer setup --boot-option", 300)

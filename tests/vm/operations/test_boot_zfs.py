@@ -116,7 +116,7 @@ def test_a_restart_of_the_daemon_exports_nothing(site: Site) -> None:
     assert site.leases() == before
 
 
-def test_a_shutdown_exports_the_pool_and_gives_its_lease_back(site: Site) -> None:
+def test_a_shutdown_exports_the_pool_and_releases_its_lease(site: Site) -> None:
     assert site.leases()
     switch_off(site)
     left = site.leases()

@@ -106,7 +106,7 @@ def test_if_another_node_holds_the_disk_the_node_writes_nothing_and_reaches_a_lo
     assert "node-2" in site.sh("enforcer explain last")
 
 
-def test_the_removal_names_the_disk_and_leaves_word_for_the_other_nodes(site):
+def test_the_removal_names_the_disk_and_leaves_a_record_for_the_other_nodes(site):
     print(said := site.sh("dpkg -r mount-enforcer"))
     assert f"can write unasked to {LUN}" in said and "not notified" not in said
     (record,) = site.lab.etcd.records("/enforcer/lab/seen/").values()

@@ -60,7 +60,7 @@ def test_a_stop_and_a_crash_leave_the_mount_and_the_refusals(site: Site) -> None
     assert site.leases() == before
 
 
-def test_a_reload_with_a_mistake_fails_and_the_daemons_go_on(site: Site) -> None:
+def test_a_reload_with_an_error_fails_and_the_daemons_go_on(site: Site) -> None:
     pids = shown(site, UNITS, "MainPID")
     site.node.put("/etc/enforcer/policy.d/20-wrong.toml", "[[rule]\n")
     assert "20-wrong.toml:1" in site.sh("! systemctl reload enforcerd && COLUMNS=200 enforcer status")
@@ -100,7 +100,7 @@ def test_it_is_not_removed_while_a_lease_is_in_use(site: Site) -> None:
     site.sh(f"systemctl is-active enforcerd && {WRITE}")
 
 
-def test_a_planned_reboot_gives_the_lease_back_and_enforcer_off_loads_nothing(site: Site) -> None:
+def test_a_planned_reboot_releases_the_lease_and_enforcer_off_loads_nothing(site: Site) -> None:
     site.node.spawn("systemctl reboot")
     site.node.wait_gone(300)
     assert site.leases() == []
@@ -112,7 +112,7 @@ def test_a_planned_reboot_gives_the_lease_back_and_enforcer_off_loads_nothing(si
     assert "timed out" not in site.sh("journalctl -b -1 _PID=1")
 
 
-def test_with_mistakes_in_both_files_the_node_boots_with_those_that_loaded_last(site: Site) -> None:
+def test_with_errors_in_both_files_the_node_boots_with_those_that_loaded_last(site: Site) -> None:
     site.node.put("/etc/enforcer/policy.d/20-wrong.toml", "[[rule]\n")
     site.sh("echo [wrong >> /etc/enforcer/enforcer.toml")
     site.node.append = ""

@@ -75,7 +75,7 @@ def test_one_plain_mount_brings_the_disk_here_and_the_last_umount_takes_it_away(
     away()
 
 
-def test_through_fsconfig_the_second_try_finds_what_the_first_one_has_begun(
+def test_through_fsconfig_the_second_try_finds_what_the_first_one_has_started(
     away: Callable[[], None], story: Story, cluster: Cluster, one: Node
 ) -> None:
     """The kernel looks the device up before anybody could wait for it."""
@@ -88,7 +88,7 @@ def test_through_fsconfig_the_second_try_finds_what_the_first_one_has_begun(
     away()
 
 
-def test_a_step_that_fails_has_the_login_taken_back_and_the_record_says_which(
+def test_a_step_that_fails_has_the_login_undone_and_the_record_says_which(
     away: Callable[[], None], story: Story, cluster: Cluster, one: Node
 ) -> None:
     rule(cluster, one, FAILS)

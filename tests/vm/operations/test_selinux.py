@@ -163,7 +163,7 @@ def test_the_next_daemon_replaces_a_mount_without_the_label(pair: Confining) -> 
     assert pair.alarms() == {}
 
 
-def test_the_running_policy_tells_whom_sanlock_may_end(pair: Confining) -> None:
+def test_the_running_policy_shows_what_sanlock_may_end(pair: Confining) -> None:
     program = """
 from enforcer.cli.doctor.sanlock_checks import of_signals
 for domain in ("initrc_t", "sanlock_t"):

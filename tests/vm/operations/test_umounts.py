@@ -41,7 +41,7 @@ def mounted(story: Story, one: Node, cluster: Cluster) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("what", ["report", "stop"])
-def test_a_plain_umount_says_who_is_in_the_way_and_the_kernel_refuses_it(
+def test_a_plain_umount_names_the_blockers_and_the_kernel_refuses_it(
     mounted: str, what: str, story: Story, cluster: Cluster, one: Node
 ) -> None:
     """Nobody manages the program, so nobody stops it."""

@@ -175,7 +175,7 @@ def test_the_array_forgets_a_reservation_and_lio_restores_one(san, volume):
     assert two.run(f"realpath {san.initiators[two].device(volume)}").out == device
 
 
-def test_a_write_stays_in_the_array_until_it_is_let_go(san, volume):
+def test_a_write_stays_in_the_array_until_it_is_released(san, volume):
     one, mark = san.nodes[0], san.array.mark()
     san.array.hold(volume)
     writer = one.spawn(f"echo held | dd of={san.initiators[one].device(volume)} bs=4k conv=sync,notrunc oflag=direct")

@@ -20,7 +20,7 @@ def orphaned(request):
         yield san
 
 
-def test_twelve_mounts_of_a_dead_nodes_luns_begin_together_and_each_works_at_the_first_try(orphaned):
+def test_twelve_mounts_of_a_dead_nodes_luns_start_together_and_each_works_at_the_first_try(orphaned):
     san, (one, two) = orphaned, orphaned.nodes
     san.mount_together(san.stacks)
     san.check_synced(san.stacks)
@@ -30,7 +30,7 @@ def test_twelve_mounts_of_a_dead_nodes_luns_begin_together_and_each_works_at_the
         assert writers(san, stack.volume) == [one.name, two.name]
 
 
-def test_twelve_opens_for_writing_as_by_fsck_begin_together_and_each_works_at_the_first_try(orphaned):
+def test_twelve_opens_for_writing_as_by_fsck_start_together_and_each_works_at_the_first_try(orphaned):
     san, (one, two) = orphaned, orphaned.nodes
     san.together([opens(stack.device) for stack in san.stacks])
     for stack in san.stacks:

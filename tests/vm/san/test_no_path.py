@@ -127,7 +127,7 @@ def test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease
     assert not san.array.writes(san.lun, one, since=mark)
 
 
-def test_a_daemon_that_cannot_tell_the_lun_keeps_the_lease_and_says_why(san):
+def test_a_daemon_that_cannot_identify_the_lun_keeps_the_lease_and_says_why(san):
     """So it is after an upgrade from a version that did not remember the LUNs of maps."""
     one, two = san.nodes
     stack = made(san, Layer.PARTITION, san.lun)
@@ -142,7 +142,7 @@ def test_a_daemon_that_cannot_tell_the_lun_keeps_the_lease_and_says_why(san):
 
 
 @pytest.mark.parametrize("transport", [ISCSI, NVME])
-def test_we_begin_no_read_without_a_path(san, transport):
+def test_we_start_no_read_without_a_path(san, transport):
     one, initiator = san.nodes[0], san.initiators[san.nodes[0]]
     stack = made(san, Layer.BARE, san.lun if transport == ISCSI else san.namespace)
     initiator.configure(QUEUE_FOR_EVER)

@@ -12,7 +12,7 @@ from tools.lab.san.stacks import Layer
 
 
 @pytest.mark.parametrize("transport", [ISCSI, NVME])
-def test_a_lease_is_given_back_while_a_path_is_down(san, transport):
+def test_a_lease_is_released_while_a_path_is_down(san, transport):
     one, two = san.nodes
     stack = made(san, Layer.BARE, san.lun if transport == ISCSI else san.namespace)
     works(san, one, stack.mount)
@@ -26,7 +26,7 @@ def test_a_lease_is_given_back_while_a_path_is_down(san, transport):
     moves(san, stack, two)
 
 
-def test_a_lease_is_given_back_although_the_only_path_is_down(san):
+def test_a_lease_is_released_although_the_only_path_is_down(san):
     one = san.nodes[0]
     disk = one_plain_disk(san, one)
     state = f"/sys/block/{disk.removeprefix('/dev/')}/device/state"
@@ -35,7 +35,7 @@ def test_a_lease_is_given_back_although_the_only_path_is_down(san):
 
 
 @pytest.mark.ci
-def test_a_path_that_is_down_with_dirty_pages_keeps_the_lease_and_everybody_is_told_why(san):
+def test_a_path_that_is_down_with_dirty_pages_keeps_the_lease_and_everybody_learns_why(san):
     one, two = san.nodes
     stack, path = made(san, Layer.BARE, san.lun), san.initiators[one].disks(san.lun)[0]
     name, mark = path.removeprefix("/dev/"), san.array.mark()

@@ -88,7 +88,7 @@ def test_a_volume_passes_commands_to_the_whole_lun(san, witness):
     witness.changes(two, command)
 
 
-def test_each_way_of_nvme_needs_the_lease_of_its_own_namespace(san, witness):
+def test_each_access_method_of_nvme_needs_the_lease_of_its_own_namespace(san, witness):
     one, two = san.nodes
     second = san.array.create("second", NVME, 16, lun=2)
     for initiator in san.initiators.values():

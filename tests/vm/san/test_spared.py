@@ -73,7 +73,7 @@ def test_a_guest_evicts_no_holder_that_has_the_same_path(reserved):
     assert any(san.array.read(volume, 0, 4096))
 
 
-def test_a_path_that_is_mapped_anew_fails_no_write_and_all_paths_return_without_the_store(reserved):
+def test_a_path_that_is_mapped_again_fails_no_write_and_all_paths_return_without_the_store(reserved):
     san, (one, two), volume = reserved, reserved.nodes, reserved.lun
     initiator, stack = san.initiators[one], Stack(Layer.BARE, volume)
     initiator.configure(QUEUE_FOR_EVER)

@@ -41,7 +41,7 @@ def fence(node, action, victim):
     return done.rc
 
 
-def test_a_trial_tells_what_the_array_can_do_and_leaves_nothing_behind(reserved):
+def test_a_trial_reports_what_the_array_can_do_and_leaves_nothing_behind(reserved):
     san, one, mark = reserved, reserved.nodes[0], reserved.array.mark()
     assert "name it already" in enforcer(san, one, f"reservation test {san.initiators[one].device(san.lun)}").out
     # LIO refuses only commands that carry data.

@@ -110,7 +110,7 @@ def test_one_line_of_fstab_logs_in_activates_and_mounts_at_boot(site: Server) ->
     assert sql(site.node, "create table kept as select 42") == "SELECT 1"
 
 
-def test_a_shutdown_waits_for_no_time_limit_and_gives_the_lease_back(site: Server) -> None:
+def test_a_shutdown_waits_for_no_time_limit_and_releases_the_lease(site: Server) -> None:
     node = site.node
     node.spawn("systemctl poweroff")
     node.wait_gone(300)
@@ -213,7 +213,7 @@ def test_after_a_failed_umount_all_guests_and_postgresql_run_again(site: Server,
     booted(node, "vm")
 
 
-def test_libvirt_and_podman_stop_who_is_in_the_way_and_nobody_else(site: Server, guests: set[str]) -> None:
+def test_libvirt_and_podman_stop_the_blockers_and_nobody_else(site: Server, guests: set[str]) -> None:
     node = site.node
     outcome = carry_out(node, plan(node))
     assert outcome["unmounted"]

@@ -25,7 +25,7 @@ for _ in range(150):
 
 
 @pytest.mark.quick
-def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster) -> None:
+def test_every_access_method_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster) -> None:
     for node in {node.kernel.version: node for node in reversed(cluster.nodes)}.values():  # once for each kernel
         finds_no_hole(cluster, node)
 

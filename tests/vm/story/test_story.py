@@ -34,7 +34,7 @@ def test_the_first_node_mounts(story: Story) -> None:
 
 
 @pytest.mark.quick
-def test_every_way_of_the_second_node_is_refused_and_the_storage_saw_no_write(story: Story) -> None:
+def test_every_access_method_of_the_second_node_is_refused_and_the_storage_saw_no_write(story: Story) -> None:
     with story.cluster.impatient():
         story.every_way_refused()
 

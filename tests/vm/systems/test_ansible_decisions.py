@@ -153,7 +153,7 @@ def test_only_a_play_that_sees_all_hosts_founds_a_cluster_and_promotes_at_once(
 @pytest.mark.parametrize("ca", ["", "pem"])
 def test_a_play_that_may_not_found_the_cluster_names_limit_and_serial(site: Site, ca: str) -> None:
     site.leave_cluster("node-2")
-    site.put("node-2", "no-cluster", etcd_checks.no_such_cluster(Settings(), Mock(others=())).hint)
+    site.put("node-2", "no-cluster", etcd_checks.no_such_cluster_error(Settings(), Mock(others=())).hint)
     assert not site.play(serial=1, order="reverse_inventory", ca=ca) and "without --limit and serial" in site.output
 
 
@@ -231,7 +231,7 @@ def test_new_nodes_join_one_at_a_time(site: Site) -> None:
     assert site.play(founder="")
 
 
-def test_a_second_run_and_a_node_that_joins_protected_ones_begin_no_trial(site: Site) -> None:
+def test_a_second_run_and_a_node_that_joins_protected_ones_start_no_trial(site: Site) -> None:
     site.leave_cluster("node-2")
     assert site.play(enforce=False) and site.ran(".*(?:--audit|promote)") == []
 
@@ -478,7 +478,7 @@ def test_an_old_daemon_under_the_new_package_fails_the_play(site: Site) -> None:
 
 
 @pytest.mark.parametrize("who", ["", '{"boot_id": "b", "leases": [], "trouble": "etcd is silent"}'])
-def test_no_node_loses_the_package_while_one_cannot_tell_its_leases(site: Site, who: str) -> None:
+def test_no_node_loses_the_package_while_one_cannot_list_its_leases(site: Site, who: str) -> None:
     site.put("node-1", "who.json", who)
     if not who:
         (site.place / "node-1/who.json").unlink()

@@ -16,7 +16,7 @@ tail -n 40 /run/log
 """
 
 
-def test_the_daemon_gets_ready_and_every_way_but_those_of_i386_is_refused() -> None:
+def test_the_daemon_gets_ready_and_every_access_method_but_those_of_i386_is_refused() -> None:
     console = arm64.boot(SCRIPT, 1500)
     assert "enforcerd: ready:" in console and '"ways"' in console, console
     found = json.loads(next(line for line in console.splitlines() if '"ways"' in line))

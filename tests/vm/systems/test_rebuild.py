@@ -137,7 +137,7 @@ def test_the_hooks_of_a_new_kernel_build_an_image_with_the_hold(site):
     check_hold(site)
 
 
-def test_dracut_keeps_its_old_image_too_and_a_reload_rebuilds_it_once_there_is_room(site):
+def test_dracut_keeps_its_old_image_too_and_a_reload_rebuilds_it_once_there_is_space(site):
     upgrade_with_full_boot(site, "dracut")
     assert "running: dracut" in sh(site, "rm /boot/filler; enforcer policy reload")
     assert sh(site, "cat /run/loader") == sh(site, f"sha256sum {site.initramfs}")

@@ -86,7 +86,7 @@ def test_after_a_detach_only_an_explicit_start_loads_the_gate(site):
     site.becomes_protected(site.section(ON))
 
 
-def test_a_split_brain_is_repaired_and_its_logs_tell_what_happened(site):
+def test_a_split_brain_is_repaired_and_its_logs_show_what_happened(site):
     (one, two), types = site.nodes, site.section("## Split brain: one device in use on two nodes")
     began = site.sh(one, "date +%FT%T; systemctl start db").strip()
     before_s = time.monotonic()

@@ -93,7 +93,7 @@ def test_a_lease_promises_nothing_once_a_sleep_has_begun(site: Site) -> None:
     unmount(site)
 
 
-def test_the_machine_sleeps_after_each_way_out(site: Site) -> None:
+def test_the_machine_sleeps_after_each_remedy(site: Site) -> None:
     offers_a_cut(site)
     site.sh(f"{MOUNT} && systemctl stop enforcerd && umount /mnt")
     assert promised(site) == ["cut"] and not sleeps(site)

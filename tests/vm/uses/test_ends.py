@@ -68,7 +68,7 @@ def test_swapoff_leaves_no_count_behind(story: Story, two: Node, cluster: Cluste
     cluster.wait_free(two, dev)
 
 
-def test_whoever_only_touches_a_device_neither_takes_it_nor_leaves_a_count(two: Node, cluster: Cluster) -> None:
+def test_a_program_that_only_touches_a_device_neither_takes_it_nor_leaves_a_count(two: Node, cluster: Cluster) -> None:
     """utimensat(2) by somebody else than the owner: the kernel asks the guard whether he may write to the device."""
     dev = two.device(cluster.xfs)
     two.run(f"chmod a+rw {dev} && setpriv --reuid=1000 --regid=1000 --clear-groups touch -h {dev}", check=True)

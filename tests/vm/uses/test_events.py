@@ -49,7 +49,7 @@ def reader(story: Story, cluster: Cluster, one: Node) -> Iterator[Reader]:
     made.process.kill()
 
 
-def test_each_way_to_mount_is_told_and_so_is_its_end(story: Story, one: Node, cluster: Cluster, reader: Reader) -> None:
+def test_each_mount_method_is_reported_with_its_end(story: Story, one: Node, cluster: Cluster, reader: Reader) -> None:
     dev = story.part(one)
     story.works(one, f"mkfs.ext4 -qF {dev}")
     for way in ways.MOUNTS[:4]:
@@ -77,7 +77,7 @@ def test_a_lazy_umount_is_no_end_as_long_as_a_file_is_open(story: Story, one: No
     assert reader.until("gone")["id"] == mounted["id"]
 
 
-def test_what_ends_while_the_daemon_is_away_is_told_by_the_next(
+def test_what_ends_while_the_daemon_is_away_is_reported_by_the_next(
     story: Story, one: Node, two: Node, cluster: Cluster, reader: Reader
 ) -> None:
     dev = story.part(one)

@@ -77,7 +77,7 @@ def test_an_older_mount_with_mmp_admits_the_next_program_and_its_finding_ends_wi
         cluster.wait_free(two, two.device(disk))
 
 
-def test_a_check_of_the_permission_leaves_no_count_for_the_keeper_or_the_ways_out(cluster, one):
+def test_a_check_of_the_permission_leaves_no_count_for_the_keeper_or_the_offline_commands(cluster, one):
     dev = one.device(cluster.ext4)
     holder = one.spawn(f"exec sleep 3600 3<>{dev}")
     pace.until(30, lambda: cluster.leases(one), holder.output)

@@ -192,7 +192,7 @@ def test_a_mount_that_waits_for_the_holder_is_no_use(
     cluster.wait_free(one, dev)
 
 
-def test_a_program_that_only_reads_is_told_how_it_may(held: str, two: Node, cluster: Cluster) -> None:
+def test_a_program_that_only_reads_learns_how_it_may(held: str, two: Node, cluster: Cluster) -> None:
     since = cluster.now_ns(two)
     two.run("cp /usr/bin/sg_persist /run", check=True)  # the host's own needs no lease
     assert "busy" in two.run(f"/run/sg_persist --in -k {held} 2>&1").out.lower()
@@ -228,7 +228,7 @@ def test_a_tool_that_opens_free_devices_again_is_never_refused(
     assert not failed, f"{len(failed)} of {runs}:\n" + "\n".join(failed)
 
 
-def test_after_all_that_the_holder_gives_its_lease_back(held: str, story: Story, one: Node, cluster: Cluster) -> None:
+def test_after_all_that_the_holder_releases_its_lease(held: str, story: Story, one: Node, cluster: Cluster) -> None:
     story.works(one, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, story.part(one, 2))
 

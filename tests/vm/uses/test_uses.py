@@ -105,7 +105,7 @@ def test_a_mount_sees_what_the_other_node_has_just_written(
     cluster.wait_free(two, ours)
 
 
-def test_who_reads_without_a_lease_sees_what_the_other_node_wrote(
+def test_a_node_that_reads_without_a_lease_sees_what_the_other_node_wrote(
     story: Story, one: Node, two: Node, cluster: Cluster
 ) -> None:
     """node-2 has the disk open read-only and cached all the time; then it reads, and mounts, what node-1 made of it."""

@@ -59,7 +59,7 @@ def discarding(vg, cluster):
     return vg
 
 
-def test_no_way_of_choosing_takes_a_volume_in_use(discarding, cluster, one, two):
+def test_no_selection_method_takes_a_volume_in_use(discarding, cluster, one, two):
     vg = discarding
     vg.works(two, "modprobe dm_thin_pool && vgcfgbackup -qf /run/empty vg")
     vg.make("x", "other")

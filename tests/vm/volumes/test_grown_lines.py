@@ -48,7 +48,7 @@ def findings(node):
     return {each["code"] for each in status["findings"] if each["severity"] != "info"}
 
 
-def test_an_error_table_keeps_the_links_of_its_map_and_the_holder_is_told(site):
+def test_an_error_table_keeps_the_links_of_its_map_and_the_holder_is_notified(site):
     one, two = site.nodes
     before = findings(two)
 

@@ -24,7 +24,7 @@ from unittest import mock
 from enforcer import settings
 from enforcer.cli import main as cli
 from enforcer.daemon.service import Service
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.keeper.duties import Keeper
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum
@@ -72,7 +72,7 @@ class Verbs:
             return
         ready = asyncio.get_running_loop().create_future()
         self._uevents = Uevents()
-        start = Start(chosen, root=root, disks=Disks(root), uevents=self._uevents)
+        start = StartOptions(chosen, root=root, disks=Disks(root), uevents=self._uevents)
         service = Service(start, self._gate.in_force(), lambda: ready.set_result(None))
         async with self._turn:  # until it serves, the gate would ask the daemon that has ended
             task = self._run(program, service.run(), service.stop)
@@ -144,7 +144,7 @@ class Verbs:
     async def umount(self, disk: int) -> None:
         self._mounted.discard(disk)
         self._show_mounts()
-        self._gate.tables.ledger.put(_dev(disk).to_kernel(), abi.Ledger())
+        self._gate.tables.ledger.put(_dev(disk).to_kernel(), abi.LedgerEntry())
         if not await self.ended("daemon"):
             self._gate.tell(abi.EventKind.USE_END, _dev(disk))
 

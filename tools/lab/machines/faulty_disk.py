@@ -60,23 +60,23 @@ class FaultyDisk:
                 server.join()
 
     def _serve(self, receive: Callable[[int], bytes], send: Callable[[bytes], object]) -> None:
-        def answer(request: fuse.Request) -> None:
+        def answer(request: fuse.FuseRequest) -> None:
             try:
-                reply = fuse.answer(request.unique, self._carry_out(request))
+                reply = fuse.encode_reply(request.unique, self._carry_out(request))
             except OSError as error:
-                reply = fuse.answer(request.unique, error=error.errno or errno.EIO)
+                reply = fuse.encode_reply(request.unique, error=error.errno or errno.EIO)
             with contextlib.suppress(OSError, ValueError):  # it was unmounted meanwhile
                 send(reply)
 
         with contextlib.suppress(OSError):
             while True:
                 request = fuse.parse(receive(2 * _MOST_BYTES))
-                if request.opcode not in fuse.SILENT:
+                if request.opcode not in fuse.NO_REPLY:
                     threading.Thread(target=answer, args=(request,), daemon=True).start()
 
-    def _carry_out(self, request: fuse.Request) -> bytes:
+    def _carry_out(self, request: fuse.FuseRequest) -> bytes:
         if request.opcode in (Opcode.READ, _WRITE):
-            at, size = fuse.read_range(request)
+            at, size = fuse.parse_read(request)
             data = request.body[_WRITE_IN_BYTES:] if request.opcode == _WRITE else b""
             self.before(Access(request.node - fuse.ROOT_NODE, at, data))
             self.content[at : at + len(data)] = data
@@ -85,8 +85,8 @@ class FaultyDisk:
             case Opcode.INIT:
                 pages = _MOST_BYTES // os.sysconf("SC_PAGE_SIZE")
                 return struct.pack("<IIIIHHIIH", 7, 38, 0, _FEATURES, 256, 256, _MOST_BYTES, 1, pages) + bytes(34)
-            case Opcode.LOOKUP if fuse.name_of(request).isdigit():
-                return fuse.entry(fuse.ROOT_NODE + int(fuse.name_of(request)), len(self.content))
+            case Opcode.LOOKUP if fuse.parse_lookup(request).isdigit():
+                return fuse.entry_reply(fuse.ROOT_NODE + int(fuse.parse_lookup(request)), len(self.content))
             case Opcode.GETATTR:
                 return fuse.attr_reply(request.node, len(self.content))
             case Opcode.OPEN:

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.model.places import CONTROL_SOCKET
-from enforcer.settings import Store
-from enforcer.stores.sanlock.area import Area
+from enforcer.settings import StoreSettings
+from enforcer.stores.sanlock.area import RecordArea
 from tools.lab import debian, process
 from tools.lab.cluster import NAME, WWN
 from tools.lab.debian import Debian
@@ -116,7 +116,7 @@ class DebianPair:
 
     def joined(self) -> list[int]:
         """List the host ids that the disk shows in the lock space. Raises StoreUnavailable."""
-        deltas = Area(str(self.lease_disk.image), Store().cluster).deltas()
+        deltas = RecordArea(str(self.lease_disk.image), StoreSettings().cluster).deltas()
         return [number for number, delta in deltas.items() if delta.timestamp]
 
     def watchdogs(self, node: Debian) -> list[str]:

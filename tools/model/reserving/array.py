@@ -10,8 +10,8 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
-from enforcer.model.reservations.reservation import Kind, Report
-from enforcer.storage.reservations.keys import same_node
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
+from enforcer.storage.reservations.keys import is_same_node
 
 
 class Command(NamedTuple):
@@ -37,7 +37,9 @@ class Array(NamedTuple):
 
     def admits(self, port: int) -> bool:
         """True if a write by this port gets inside."""
-        return not self.type or (port in self.nexus(self.holder) if self.type == Kind.WE else bool(self.keys[port]))
+        return not self.type or (
+            port in self.nexus(self.holder) if self.type == ReservationType.WE else bool(self.keys[port])
+        )
 
     def keyed(self, key: int, *ports: int) -> Array:
         """The array in which these ports have this key. A reservation ends with its last holder's key."""
@@ -56,9 +58,9 @@ class Outcome(NamedTuple):
 
 
 @cache
-def report(array: Array) -> Report:
+def report(array: Array) -> ReservationReport:
     holder = 0 if array.holder is None else array.keys[array.holder]
-    return Report(array.type, holder, frozenset(filter(None, array.keys)))
+    return ReservationReport(array.type, holder, frozenset(filter(None, array.keys)))
 
 
 @cache
@@ -66,7 +68,7 @@ def carry_out(array: Array, command: Command, *, nvme: bool) -> Outcome:
     what, port, key, victim, kind, replacing = command
     if what == "register":
         old = array.keys[port]
-        good = not old or old in replacing or same_node(old, key)
+        good = not old or old in replacing or is_same_node(old, key)
         return Outcome(array.keyed(key, port) if good else array, good)
     if what == "reset":
         return Outcome(array, drained=tuple(range(len(array.keys))))
@@ -74,7 +76,7 @@ def carry_out(array: Array, command: Command, *, nvme: bool) -> Outcome:
         return Outcome(array, good=False)
     if what == "unregister":
         return Outcome(array.keyed(0, port))
-    taken = array._replace(type=kind, holder=None if kind == Kind.WEAR else port)
+    taken = array._replace(type=kind, holder=None if kind == ReservationType.WEAR else port)
     if what == "reserve":
         return Outcome(array if array.type else taken, not array.type)
     if nvme and port in array.nexus(array.holder):

@@ -18,10 +18,10 @@ from __future__ import annotations
 from functools import cache
 
 from enforcer.daemon.reservations import leaving
-from enforcer.daemon.reservations.leaving import Standing
+from enforcer.daemon.reservations.leaving import MemberStatus
 from enforcer.model.lease import Guarantee
-from enforcer.model.reservations.reservation import Report
-from enforcer.model.reservations.roster import Member, Role
+from enforcer.model.reservations.reservation import ReservationReport
+from enforcer.model.reservations.roster import RosterMember, RosterRole
 from tools.model.reserving.array import report
 from tools.model.reserving.state import (
     NAMES,
@@ -61,7 +61,7 @@ def _others(world: World, n: int) -> tuple[Node, ...]:
 
 
 def _meets(uses: frozenset[str], resource: str) -> bool:
-    return any(RESOURCES[use].meets(RESOURCES[resource]) for use in uses)
+    return any(RESOURCES[use].overlaps(RESOURCES[resource]) for use in uses)
 
 
 def forgotten(world: World) -> World:
@@ -92,9 +92,11 @@ def writing(world: World, scenario: Scenario) -> World:
 
 
 @cache
-def examined(store: Store, found: Report, n: int, remembered: Member | None) -> tuple[Store, Standing]:
+def examined(
+    store: Store, found: ReservationReport, n: int, remembered: RosterMember | None
+) -> tuple[Store, MemberStatus]:
     """One look of the watch."""
-    after, standing = leaving.examine(roster(store), found, remembered or Member(*boot(n), 0, Role.IDLE))
+    after, standing = leaving.examine(roster(store), found, remembered or RosterMember(*boot(n), 0, RosterRole.IDLE))
     return written(store, after), standing
 
 
@@ -103,11 +105,11 @@ def check(world: World, scenario: Scenario) -> None:
     for n, node in enumerate(world.nodes):
         if node.fate and any(write.port // 2 == n for write in world.inside):
             _check_old_holder(world, n, scenario)
-        if n in world.store.returning and (barred := entry_of(world.store, n)) and barred.deposed:
+        if n in world.store.returning and (barred := entry_of(world.store, n)) and barred.is_deposed:
             raise Violation(f"{NAMES[n]} is barred, although it is only slower to return than the others")
         entry = entry_of(world.store, n) if node.uses and not world.forgot else None
-        if entry is not None and entry.role is Role.WRITER:
-            if leaving.standing(report(world.array), entry.key) is not Standing.SOUND:
+        if entry is not None and entry.role is RosterRole.WRITER:
+            if leaving.writer_status(report(world.array), entry.key) is not MemberStatus.SOUND:
                 raise Violation(f"{NAMES[n]} has lost its reservation, and nobody has barred it")
             if not all(_admitted(world, n, scenario)):
                 raise Violation(f"the array refuses a path in the table of {NAMES[n]}")
@@ -126,5 +128,7 @@ def _check_old_holder(world: World, old: int, scenario: Scenario) -> None:
     for n, node in enumerate(world.nodes):
         promised = any(row.node == n and row.guarantee is Guarantee.RESERVATION for row in world.store.leases)
         succeeds = excused and promised and any(_meets(world.nodes[old].uses, use) for use in node.uses)
-        if (n == old or succeeds) and examined(world.store, report(world.array), n, node.entry)[1] is Standing.SOUND:
+        if (n == old or succeeds) and examined(world.store, report(world.array), n, node.entry)[
+            1
+        ] is MemberStatus.SOUND:
             raise Violation(f"{NAMES[old]} writes after its successor was permitted, and {NAMES[n]} raises no alarm")

@@ -11,11 +11,11 @@ from dataclasses import replace
 from functools import cache
 
 from enforcer.daemon.reservations import joining, leaving
-from enforcer.daemon.reservations.joining import End, Goal, Progress, Step
+from enforcer.daemon.reservations.joining import JoinGoal, JoinOutcome, JoinProgress, JoinStep
 from enforcer.model.lease import Claim, Liveness
-from enforcer.model.reservations.reservation import Kind, Report
-from enforcer.model.reservations.roster import Member, Role
-from enforcer.storage.reservations.keys import key_of_node, same_node
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
+from enforcer.model.reservations.roster import RosterMember, RosterRole
+from enforcer.storage.reservations.keys import is_same_node, key_of_node
 from enforcer.stores.claims import judge
 from tools.model.reserving.array import Command, carry_out, report
 from tools.model.reserving.claims import examined, permitted
@@ -40,7 +40,7 @@ from tools.model.reserving.state import (
 )
 
 _PREEMPTIONS = 3  # of different keys in one run. Without a limit, as the product has one, a search may never end.
-_BEGUN = Progress(patience=0)  # to wait for another node's eviction is the same as to begin later
+_BEGUN = JoinProgress(waits_left=0)  # to wait for another node's eviction is the same as to begin later
 
 
 def steps(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
@@ -57,7 +57,7 @@ def unanswered(world: World, n: int, scenario: Scenario) -> bool:
 
 
 def _stored(world: World, n: int, store: Store, run: Run) -> World:
-    """``Membership.change``."""
+    """``Membership.change_roster``."""
     node, entry = world.nodes[n], entry_of(store, n)
     same = node.entry is not None and entry is not None and node.entry.key == entry.key
     node = node._replace(entry=entry, registered=node.registered if same else frozenset(), run=run)
@@ -66,7 +66,7 @@ def _stored(world: World, n: int, store: Store, run: Run) -> World:
 
 def _idle(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     node, store, now = world.nodes[n], world.store, report(world.array)
-    if node.tries and n not in store.away and (not node.uses or (node.entry and node.entry.role is Role.WRITER)):
+    if node.tries and n not in store.away and (not node.uses or (node.entry and node.entry.role is RosterRole.WRITER)):
         for resource in sorted(set(scenario.wants[n]) - node.uses):
             yield from _ask(world.having(n, node._replace(tries=node.tries - 1, run=Run("ask", resource))), n, scenario)
     if node.uses:
@@ -117,11 +117,13 @@ def _ask_paths(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 
 
 @cache
-def _advanced(store: Store, run: Run, me: Member, in_use: bool, scenario: Scenario) -> tuple[Store, Step]:
+def _advanced(store: Store, run: Run, me: RosterMember, in_use: bool, scenario: Scenario) -> tuple[Store, JoinStep]:
     assert run.report is not None and run.progress is not None
     kind, victims = scenario.kind(run.resource), frozenset(map(boot, run.victims))
     leases = frozenset(() if victims else {(RESOURCES[run.resource], TOKEN)})
-    goal = Goal(me, kind, leases, bool(leases) and kind is not Kind.WEAR, victims, nvme=scenario.nvme, in_use=in_use)
+    goal = JoinGoal(
+        me, kind, leases, bool(leases) and kind is not ReservationType.WEAR, victims, nvme=scenario.nvme, in_use=in_use
+    )
     lio = scenario.lio and NAMES.index(me.node) not in scenario.unaware
     goal = replace(goal, on_paths=run.on_paths or frozenset(), lio=lio, passed_through=scenario.passed_through)
     after, step = joining.advance(roster(store, NAMES.index(me.node)), run.report, goal, run.progress)
@@ -131,7 +133,7 @@ def _advanced(store: Store, run: Run, me: Member, in_use: bool, scenario: Scenar
 def _advance(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     node, run = world.nodes[n], world.nodes[n].run
     store, step = _advanced(world.store, run, entry_of(world.store, n) or newcomer(world, n), bool(node.uses), scenario)
-    if run.outdated and any(m.role is Role.EVICTED and m not in world.store.members for m in store.members):
+    if run.outdated and any(m.role is RosterRole.EVICTED and m not in world.store.members for m in store.members):
         world = world._replace(raced=True)
     world = _stored(world, n, store, Run())
     entry = world.nodes[n].entry
@@ -140,18 +142,18 @@ def _advance(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         run = run._replace(doing="send", then="read", report=None, step=step)
         queue = _commands(step, entry.key, scenario.ports(n), run.on_paths or frozenset())
         yield "decides", world.running(n, run._replace(queue=queue))
-    elif step.end is End.REFUSED or (step.end is End.UNFIT and run.victims):
-        yield f"refuses: {step.why}", world
+    elif step.end is JoinOutcome.REFUSED or (step.end is JoinOutcome.UNFIT and run.victims):
+        yield f"refuses: {step.reason}", world
     elif run.victims:
         yield "has evicted", world.running(n, Run("ask", run.resource, run.victims) if run.resource else Run())
-    elif step.end is End.DONE or (entry is not None and entry.role is Role.WRITER):
+    elif step.end is JoinOutcome.DONE or (entry is not None and entry.role is RosterRole.WRITER):
         yield "has joined", world.running(n, Run("permit", run.resource, outdated=run.outdated))
     else:
-        yield f"does without a reservation: {step.why}", world.running(n, Run("lower", run.resource))
+        yield f"does without a reservation: {step.reason}", world.running(n, Run("lower", run.resource))
 
 
-def _commands(step: Step, key: int, ports: tuple[int, ...], replacing: frozenset[int]) -> tuple[Command, ...]:
-    """``Membership._do``. The port of a command that is sent once is chosen when its turn comes."""
+def _commands(step: JoinStep, key: int, ports: tuple[int, ...], replacing: frozenset[int]) -> tuple[Command, ...]:
+    """``Membership._execute``. The port of a command that is sent once is chosen when its turn comes."""
     return (
         *(Command("register", port, key, replacing=replacing) for port in ports if step.register),
         *([Command("reserve", -1, key, 0, step.kind)] if step.reserve else ()),
@@ -205,7 +207,7 @@ def told(command: Command) -> str:
 
 
 def _whose(key: int) -> str:
-    return next(name for name in NAMES if same_node(key, key_of_node(name)))
+    return next(name for name in NAMES if is_same_node(key, key_of_node(name)))
 
 
 def answered(world: World, n: int, scenario: Scenario, *, good: bool) -> World:
@@ -225,7 +227,7 @@ def answered(world: World, n: int, scenario: Scenario, *, good: bool) -> World:
         run = run._replace(aborted=(*run.aborted, command.victim))
     if not run.queue:
         assert run.progress is not None and run.step is not None
-        progress = joining.done(run.progress, run.step, command.key, run.aborted)
+        progress = joining.progress_after(run.progress, run.step, command.key, run.aborted)
         run = Run(run.then, run.resource, run.victims, progress=progress, on_paths=run.on_paths)
     return world.having(n, node._replace(run=run))
 
@@ -247,28 +249,31 @@ def _permit(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     if node is None:
         yield "refuses: no path of its map is registered", world.running(n, Run())
         return
-    reserved = node.entry is not None and node.entry.role is Role.WRITER
+    reserved = node.entry is not None and node.entry.role is RosterRole.WRITER
     world = world.having(n, node._replace(run=Run(), uses=node.uses | {run.resource}))
     yield f"is permitted {run.resource}", permitted(world, n, run.resource, blind=run.outdated or not reserved)
 
 
 def _lower(world: World, n: int, _scenario: Scenario) -> Iterator[Next]:
-    """``Reservations._do_without``."""
+    """``Reservations._continue_unreserved``."""
     before, entry = roster(world.store), entry_of(world.store, n)
-    if not before.leases_of(boot(n)) or (entry is not None and entry.deposed):
+    if not before.leases_of(boot(n)) or (entry is not None and entry.is_deposed):
         yield "refuses: the lease was taken over meanwhile", world.running(n, Run())
-    elif why := joining.needs_reservation(before, boot(n)):
+    elif why := joining.reason_to_reserve(before, boot(n)):
         yield f"refuses: {why}", world.running(n, Run())
     else:
         run = Run("read to leave", world.nodes[n].run.resource)
-        yield "lowers its lease", _stored(world, n, written(world.store, leaving.lowered(before, boot(n))), run)
+        yield (
+            "lowers its lease",
+            _stored(world, n, written(world.store, leaving.without_promises(before, boot(n))), run),
+        )
 
 
 # ---- leaving and watching
 
 
 @cache
-def _left(store: Store, found: Report | None, n: int) -> tuple[Store, tuple[int, ...]]:
+def _left(store: Store, found: ReservationReport | None, n: int) -> tuple[Store, tuple[int, ...]]:
     after, keys = leaving.leave(roster(store), found, boot(n))
     return written(store, after), keys
 
@@ -291,12 +296,12 @@ def _read_to_leave(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 def _leave(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     run = world.nodes[n].run
     store, keys = _left(world.store, run.report, n)
-    deposed = frozenset(NAMES.index(member.node) for member in store.members if member.deposed)
+    deposed = frozenset(NAMES.index(member.node) for member in store.members if member.is_deposed)
     if run.resource:
         after = Run("permit", run.resource)
     elif any(row.node == n for row in store.leases):
         after = Run("release")
-    elif deposed and run.report is not None and not run.report.type:  # ``Reservations.end_earlier``
+    elif deposed and run.report is not None and not run.report.type:  # ``Reservations.clean_up``
         after = Run("read", "", deposed, progress=_BEGUN)
     else:
         after = Run()
@@ -311,7 +316,7 @@ def _leave(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         queue = (
             *(Command("unregister", port, key) for key in keys if scenario.nvme),
             Command("register", port, spare),
-            *(Command("preempt", port, spare, key, run.report.type or Kind.WE) for key in keys),
+            *(Command("preempt", port, spare, key, run.report.type or ReservationType.WE) for key in keys),
             Command("unregister", port, spare),
         )
         yield "leaves the roster", world.running(n, after._replace(doing="send", then=after.doing, queue=queue))

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.model.reservations.roster import Role
+from enforcer.model.reservations.roster import RosterRole
 from tools.model.reserving.array import Array, carry_out
 from tools.model.reserving.claims import forgotten
 from tools.model.reserving.daemon import answered, next_command, told
@@ -66,7 +66,7 @@ def _unheard(world: World, n: int) -> World:
 
 def _faults(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     node, run = world.nodes[n], world.nodes[n].run
-    if node.entry is not None and node.entry.role is Role.WRITER:  # others lose no more than their run
+    if node.entry is not None and node.entry.role is RosterRole.WRITER:  # others lose no more than their run
         dead = node._replace(entry=None, registered=frozenset(), run=Run(), admission=None)
         yield "enforcerd dies, and starts again", _unheard(world, n).having(n, dead)
     if run.doing not in ("", "examine"):

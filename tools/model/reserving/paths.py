@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.model.reservations.reservation import Kind
-from enforcer.model.reservations.roster import Role
+from enforcer.model.reservations.reservation import ReservationType
+from enforcer.model.reservations.roster import RosterRole
 from tools.model.reserving.array import Command, carry_out, report
 from tools.model.reserving.state import Admission, Next, Node, Scenario, World, entry_of
 
@@ -14,7 +14,7 @@ from tools.model.reserving.state import Admission, Next, Node, Scenario, World, 
 def withheld(world: World, n: int, scenario: Scenario) -> Node | None:
     """The node after ``MapPaths.withhold``, or None if that refuses the use."""
     node = world.nodes[n]
-    if scenario.by != "map" or node.entry is None or node.entry.role is not Role.WRITER:
+    if scenario.by != "map" or node.entry is None or node.entry.role is not RosterRole.WRITER:
         return node
     mapped, silent = set(scenario.ports(n)) - node.withheld, {late.port for late in node.late}
     registered = node.registered | {port for port in mapped - silent if world.array.keys[port] == node.entry.key}
@@ -42,7 +42,7 @@ def admitting(world: World, n: int) -> Iterator[Next]:
         label, then = "refuses the new path", "unregister"
     elif doing == "read the roster" and entry_of(world.store, n) != entry:
         label, then = "refuses the new path by the roster", "unregister"
-    elif doing == "read" and now.type == Kind.WEAR:
+    elif doing == "read" and now.type == ReservationType.WEAR:
         label, then = "reads the array by the new path", "read the roster"
     else:
         node = node._replace(withheld=node.withheld - {port}, registered=node.registered | {port})
@@ -56,11 +56,11 @@ def _returns(world: World, n: int) -> Iterator[Next]:
     if node.run.progress is not None and not node.run.victims:
         return  # the gate waits for the end of a join
     for port in sorted(node.withheld - {late.port for late in node.late}):
-        if entry is not None and entry.deposed and node.uses:
+        if entry is not None and entry.is_deposed and node.uses:
             return
-        if entry is None or entry.role is not Role.WRITER or not now.type:
+        if entry is None or entry.role is not RosterRole.WRITER or not now.type:
             yield "a path returns unregistered", world.having(n, node._replace(withheld=node.withheld - {port}))
         elif now.held_by(entry.key):
-            check = "check" if now.type == Kind.WEAR and port not in node.registered else "check or admit"
+            check = "check" if now.type == ReservationType.WEAR and port not in node.registered else "check or admit"
             held = node._replace(registered=node.registered - {port}, admission=Admission(check, port, entry))
             yield "a path returns", world.having(n, held)

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from enforcer.model.reservations.reservation import Kind
-from enforcer.model.reservations.roster import Member, Role
+from enforcer.model.reservations.reservation import ReservationType
+from enforcer.model.reservations.roster import RosterMember, RosterRole
 from tools.model.reserving.array import Array
 from tools.model.reserving.state import Node, Row, Scenario, Store, World, boot, key
 
@@ -48,10 +48,16 @@ def _named(word: str) -> str:
 
 
 def _mounted(world: World, n: int, resource: str, scenario: Scenario) -> World:
-    entry, ports, kind = Member(*boot(n), key(n, 1), Role.WRITER), scenario.ports(n), scenario.kind(resource)
+    entry, ports, kind = (
+        RosterMember(*boot(n), key(n, 1), RosterRole.WRITER),
+        scenario.ports(n),
+        scenario.kind(resource),
+    )
     node = world.nodes[n]._replace(uses=frozenset({resource}), entry=entry, registered=frozenset(ports))
     store = Store((*world.store.members, entry), world.store.leases | {Row(n, resource)}, world.store.away)
-    array = world.array.keyed(entry.key, *ports)._replace(type=kind, holder=None if kind is Kind.WEAR else ports[0])
+    array = world.array.keyed(entry.key, *ports)._replace(
+        type=kind, holder=None if kind is ReservationType.WEAR else ports[0]
+    )
     return world.having(n, node)._replace(store=store, array=array)
 
 

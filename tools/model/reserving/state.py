@@ -9,13 +9,13 @@ from functools import cache
 from itertools import count
 from typing import NamedTuple
 
-from enforcer.daemon.reservations.joining import Progress, Step
+from enforcer.daemon.reservations.joining import JoinProgress, JoinStep
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Guarantee, Holder, Lease
-from enforcer.model.reservations.reservation import Kind, Report
-from enforcer.model.reservations.roster import Boot, Member, Role, Roster
+from enforcer.model.reservations.reservation import ReservationReport, ReservationType
+from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole
 from enforcer.storage.reservations.keys import key_of_node
-from enforcer.stores.claims import Witness
+from enforcer.stores.claims import NodeLiveness
 from tools.model.reserving.array import Array, Command
 
 NAMES = ("node-1", "node-2", "node-3")
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 
 class Store(NamedTuple):
-    members: tuple[Member, ...] = ()
+    members: tuple[RosterMember, ...] = ()
     leases: frozenset[Row] = frozenset()
     away: frozenset[int] = frozenset()  # nodes whose session has ended
     returning: frozenset[int] = frozenset()  # healthy nodes that have only lost the store together with all others
@@ -58,9 +58,9 @@ class Run(NamedTuple):
     resource: str = ""  # that a caller waits for
     victims: frozenset[int] = frozenset()
     then: str = ""  # follows the commands in ``queue``
-    report: Report | None = None
-    progress: Progress | None = None
-    step: Step | None = None
+    report: ReservationReport | None = None
+    progress: JoinProgress | None = None
+    step: JoinStep | None = None
     queue: tuple[Command, ...] = ()
     aborted: tuple[int, ...] = ()
     on_paths: frozenset[int] | None = None  # None: the paths have not been asked for their keys
@@ -72,7 +72,7 @@ class Admission(NamedTuple):
 
     doing: str  # the next step: see paths.py
     port: int
-    entry: Member
+    entry: RosterMember
 
 
 class Node(NamedTuple):
@@ -82,7 +82,7 @@ class Node(NamedTuple):
     withheld: frozenset[int] = frozenset()  # ports that are in no table
     late: tuple[Command, ...] = ()  # given up, and not carried out yet
     # the daemon's memory
-    entry: Member | None = None
+    entry: RosterMember | None = None
     registered: frozenset[int] = frozenset()
     run: Run = Run()
     admission: Admission | None = None
@@ -141,9 +141,17 @@ class Scenario:
     def ports(self, n: int) -> tuple[int, ...]:
         return (2 * n, 2 * n + 1) if self.by == "map" else (2 * n,)
 
-    def kind(self, resource: str) -> Kind:
-        """As ``LunPorts.kind`` chooses. A run without a resource restores a reservation for the whole cluster."""
-        return Kind.WEAR if resource != "the LUN" else Kind.WERO if self.by == "map" else Kind.WE
+    def kind(self, resource: str) -> ReservationType:
+        """As ``LunPorts.reservation_type`` chooses. A run without a resource restores a reservation for the whole
+        cluster.
+        """
+        return (
+            ReservationType.WEAR
+            if resource != "the LUN"
+            else ReservationType.WERO
+            if self.by == "map"
+            else ReservationType.WE
+        )
 
 
 def boot(n: int) -> Boot:
@@ -160,7 +168,7 @@ def key(n: int, number: int) -> int:
     return key_of_node(NAMES[n]) + number
 
 
-def newcomer(world: World, n: int) -> Member:
+def newcomer(world: World, n: int) -> RosterMember:
     """An idle entry with a key that nothing in the world remembers, which is as good as one that was never used."""
     known = {*world.array.keys, *(member.key for member in world.store.members)}
     for node in world.nodes:
@@ -172,27 +180,29 @@ def newcomer(world: World, n: int) -> Member:
         known.update(run.step.preempt if run.step else ())
         if run.progress:
             known.update(run.progress.preempted, run.progress.reset, [run.progress.registered])
-    return Member(*boot(n), next(key(n, number) for number in count(1) if key(n, number) not in known), Role.IDLE)
+    return RosterMember(
+        *boot(n), next(key(n, number) for number in count(1) if key(n, number) not in known), RosterRole.IDLE
+    )
 
 
 @cache
 def roster(store: Store, reader: int | None = None) -> Roster:
     """The store as the product reads it. Only a decision to evict depends on who reads."""
     present = {name: holder(n) for n, name in enumerate(NAMES) if n not in store.away}
-    witness = Witness(present, gone={boot(n) for n in store.away}, watched=reader not in store.watching)
+    witness = NodeLiveness(present, gone={boot(n) for n in store.away}, steady_contact=reader not in store.watching)
     leases = (
         Lease(RESOURCES[r.resource], Mode.EX, holder(r.node), TOKEN, "", r.guarantee) for r in sorted(store.leases)
     )
-    return Roster(store.members, tuple(map(witness.held, leases)))
+    return Roster(store.members, tuple(map(witness.with_liveness, leases)))
 
 
 def written(store: Store, after: Roster) -> Store:
     """The store with this roster. The rules tell no two counts of aborts apart that are 2 or more."""
-    members = (Member(m.node, m.boot_id, m.key, m.role, aborts=min(m.aborts, 2)) for m in after.members)
+    members = (RosterMember(m.node, m.boot_id, m.key, m.role, aborts=min(m.aborts, 2)) for m in after.members)
     names = {resource: name for name, resource in RESOURCES.items()}
     leases = (Row(NAMES.index(h.lease.holder.node), names[h.lease.resource], h.lease.guarantee) for h in after.leases)
     return store._replace(members=tuple(members), leases=frozenset(leases))
 
 
-def entry_of(store: Store, n: int) -> Member | None:
+def entry_of(store: Store, n: int) -> RosterMember | None:
     return next((member for member in store.members if member.node == NAMES[n]), None)

@@ -8,24 +8,24 @@ from tools.mutants.row import Mutant
 _STAGE = "enforcer/daemon/kubernetes/replay_stage.py"
 _REPLAYS = "tests/unit/daemon/kubernetes/test_replay_stage.py"
 _DRIVERS = "tests/stores/kubernetes/test_kubernetes_drivers.py"
-_TOLD = f"{_DRIVERS}::test_the_lease_names_the_claim_and_only_the_waiting_pod_of_that_claim_is_told"
+_TOLD = f"{_DRIVERS}::test_the_lease_names_the_claim_and_only_the_waiting_pod_of_that_claim_is_notified"
 
 MUTANTS = (
     Mutant(
         "replay-beside-readers",
         "A journal is replayed only under the exclusive lease.",
         _STAGE,
-        "Want(Mode.EX if writes else Mode.PR)",
-        "Want(Mode.PR)",
+        "LeaseTerms(Mode.EX if writes else Mode.PR)",
+        "LeaseTerms(Mode.PR)",
         f"{_REPLAYS}::test_nothing_is_replayed_while_another_node_has_the_disk",
     ),
     Mutant(
         "replay-keeps-its-lease",
         "No reader begins under the exclusive lease of its replay.",
         _STAGE,
-        "while not _has_opened(request) and boot_ns() < soon_ns(request):",
+        "while not _has_opened(request) and boot_ns() < last_try_ns(request):",
         "if not _has_opened(request):\n            return GO_ON\n        while False:",
-        f"{_REPLAYS}::test_no_reader_begins_under_the_exclusive_lease_of_its_replay",
+        f"{_REPLAYS}::test_no_reader_starts_under_the_exclusive_lease_of_its_replay",
     ),
     Mutant(
         "journal-read-too-early",
@@ -55,7 +55,7 @@ MUTANTS = (
         "claim-not-read-again",
         "A lease without a claim is read again, because its holder may note one later.",
         "enforcer/daemon/kubernetes/refused_pods.py",
-        "await self._anew(blocking[0]) + blocking[1:]",
+        "await self._reread_lease(blocking[0]) + blocking[1:]",
         "blocking",
         f"{_DRIVERS}::test_many_refusals_without_a_pod_cost_three_lists_and_three_reads_of_the_lease",
     ),

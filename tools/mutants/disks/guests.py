@@ -13,8 +13,8 @@ MUTANTS = (
         "guests-defer-is-a-migration",
         "Only the address of a socket after -incoming shows a migration.",
         "enforcer/storage/guests/incoming.py",
-        "return Channel.DEFERRED",
-        "return Channel.SOCKET",
+        "return IncomingChannel.DEFERRED",
+        "return IncomingChannel.SOCKET",
         RESTORE,
     ),
     Mutant(

@@ -52,7 +52,7 @@ MUTANTS = (
         "bpf/raw_gate.h",
         "	if (reach == ENF_NOTHING)",
         "	if (reach <= ENF_OWN_DISK)",
-        f"{RAW}::test_each_way_is_refused_on_the_standby_and_works_on_the_holder",
+        f"{RAW}::test_each_method_is_refused_on_the_standby_and_works_on_the_holder",
     ),
     Mutant(
         "raw-use-outlives-its-disk",
@@ -82,7 +82,7 @@ MUTANTS = (
         "io-uring-open-not-killable",
         "A fatal signal ends an open through io_uring that waits.",
         "enforcer/kernel/interrupts.py",
-        " and not _killed(tid)",
+        " and not _has_fatal_signal(tid)",
         "",
         f"{OPENS}::test_an_open_through_io_uring_is_ended_by_a_fatal_signal",
     ),

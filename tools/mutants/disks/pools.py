@@ -23,7 +23,7 @@ MUTANTS = (
         "bpf/guard.h",
         "q.pool = zfs_opens(o) || md_opens();",
         "q.pool = zfs_opens(o);",
-        f"{_MD}::test_a_disks_own_lease_admits_md_in_no_way",
+        f"{_MD}::test_a_disks_own_lease_never_admits_md",
     ),
     Mutant(
         "pool-freed-by-one-eviction",
@@ -39,7 +39,7 @@ MUTANTS = (
         "enforcer/daemon/pools/judge.py",
         "if await self._label_fits(request, device, driver):",
         "if True:",
-        f"{_POOLS}::test_a_label_that_changes_before_the_grant_is_not_believed",
+        f"{_POOLS}::test_a_label_that_changes_before_the_grant_is_not_trusted",
     ),
     Mutant(
         "released-during-a-reopen",

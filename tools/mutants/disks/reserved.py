@@ -22,8 +22,8 @@ MUTANTS = (
         "old-key-stays",
         "A: nothing is permitted while the storage lists a key of no member.",
         JOINING,
-        "    if report.type == Kind.WE:\n",
-        "    keys &= {report.holder, *(m.key for m in roster.members)}\n    if report.type == Kind.WE:\n",
+        "    if report.type == ReservationType.WE:\n",
+        "    keys &= {report.holder, *(m.key for m in roster.members)}\n    if report.type == ReservationType.WE:\n",
         MODEL,
     ),
     Mutant(
@@ -78,8 +78,12 @@ MUTANTS = (
         "plain-preemption-is-proof",
         "D: a preemption without an abort waits for no write.",
         "enforcer/daemon/reservations/membership.py",
-        ", paths, ABORT_S) and abort:",
-        ", paths, ABORT_S):",
+        "if (\n"
+        "                    await self.ports.send_move(partial(_preempt, key, victim, kind, "
+        "abort=abort), paths, ABORT_S)\n"
+        "                    and abort\n"
+        "                ):",
+        "if await self.ports.send_move(partial(_preempt, key, victim, kind, abort=abort), paths, ABORT_S):",
         "tests/unit/daemon/reservations/test_reserving_lio.py::test_the_old_write_ends_first_and_the_other_users_write_on",
     ),
     Mutant(
@@ -110,7 +114,7 @@ MUTANTS = (
         "evicted-by-its-own-path",
         "F: nobody is evicted by a node that has one of its paths.",
         JOINING,
-        "    if refusal := _against_sharing(roster, report, goal):\n",
+        "    if refusal := _check_shared_paths(roster, report, goal):\n",
         "    if refusal := None:\n",
         SPARING,
     ),
@@ -126,7 +130,7 @@ MUTANTS = (
         "evicted-unwatched",
         "A node that was away itself evicts nobody before it has watched for a ttl.",
         "enforcer/stores/claims.py",
-        " and present is None and self.watched:",
+        " and present is None and self.steady_contact:",
         " and present is None:",
         SPARING,
     ),
@@ -134,7 +138,7 @@ MUTANTS = (
         "outage-unnoticed",
         "A read without an answer begins the time of watching anew.",
         "enforcer/stores/etcd/snapshots.py",
-        "                self.attendance.missed()\n",
+        "                self.contact.record_failure()\n",
         "                pass\n",
         "tests/stores/etcd/test_etcd_takeover.py::test_a_node_that_was_away_watches_for_a_ttl_before_it_may_evict",
     ),
@@ -142,8 +146,8 @@ MUTANTS = (
         "forgetting-unnoticed",
         "A node whose reservation has vanished raises an alarm.",
         "enforcer/daemon/reservations/leaving.py",
-        "    return Standing.SOUND if report.held_by(key) else Standing.VANISHED\n",
-        "    return Standing.SOUND\n",
+        "    return MemberStatus.SOUND if report.held_by(key) else MemberStatus.VANISHED\n",
+        "    return MemberStatus.SOUND\n",
         MODEL,
     ),
     Mutant(
@@ -153,7 +157,7 @@ MUTANTS = (
         " or (reserves and not state.live)",
         "",
         "tests/unit/model/test_lifecycle.py::"
-        "test_a_reserved_lease_that_was_being_given_back_is_stale_until_it_is_reserved_anew",
+        "test_a_reserved_lease_that_was_being_released_is_stale_until_it_is_reserved_again",
     ),
     Mutant(
         "unseen-holder-evicted",

@@ -16,7 +16,7 @@ MUTANTS = (
         "older-claims-unseen",
         "A claim from before the daemon gets its lease, also if nobody can name its owner.",
         "enforcer/storage/disk_access.py",
-        "partial(gate_questions.claimant, self.root)",
+        "partial(gate_questions.exclusive_owner, self.root)",
         "lambda _: gate_questions.Claimant.NOBODY",
         _OLDER,
     ),

@@ -14,7 +14,7 @@ MUTANTS = (
         "writer-joins-unasked",
         "No writer joins a node that is cut off.",
         _WRITERS,
-        "request.ask_writers = partial(",
+        "request.check_writers = partial(",
         "partial(",
         f"{_TESTS}::test_no_writer_joins_a_node_that_is_cut_off_until_that_is_fenced",
     ),

@@ -38,9 +38,9 @@ MUTANTS = (
         "volumes-command-trusted",
         "A command that is not understood takes no volume that another node uses.",
         "enforcer/storage/lvm/commands.py",
-        "_Targets(everything=True, doubt=",
-        "_Targets(everything=False, doubt=",
-        f"{COMMANDS}::test_no_way_of_choosing_takes_a_volume_in_use",
+        "_Targets(everything=True, unparsed_part=",
+        "_Targets(everything=False, unparsed_part=",
+        f"{COMMANDS}::test_no_selection_method_takes_a_volume_in_use",
     ),
     Mutant(
         "volumes-named-too-early",
@@ -110,8 +110,8 @@ MUTANTS = (
         "volumes-take-the-disk",
         "Activating takes no lease.",
         "enforcer/daemon/lvm/volume_tables.py",
-        "request.volume = Load.of(",
-        "Load.of(",
+        "request.volume = VolumeLoad.from_table(",
+        "VolumeLoad.from_table(",
         f"{LVM}::test_activating_takes_and_writes_nothing",
     ),
     Mutant(

@@ -15,7 +15,7 @@ MUTANTS = (
         "enforcer/revoker/cut.py",
         "                if disk.sever():\n",
         "                if True:\n",
-        "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
+        "tests/vm/fencing/test_cut.py::test_a_node_that_loses_the_store_writes_nothing_after_its_session",
     ),
     Mutant(
         "cut-of-what-is-mounted",
@@ -23,11 +23,12 @@ MUTANTS = (
         "enforcer/revoker/cut.py",
         "        first = [disk.name for disk in disks if disk.name not in self._cut]\n",
         '        if "found" not in self.__dict__:\n'
-        "            devs = {dev for dev, _ in fs_shutdown.reachable([p.dev for p in self._promises])}\n"
-        '            self.__dict__["found"] = {name for p in self._promises if p.dev in devs for name in p.lowest}\n'
+        "            devs = {dev for dev, _ in fs_shutdown.reachable_mounts([p.dev for p in self._promises])}\n"
+        '            self.__dict__["found"] = {name for p in self._promises if p.dev in devs for name in '
+        "p.lowest}\n"
         '        disks = [disk for disk in disks if disk.name in self.__dict__["found"]]\n'
         "        first = [disk.name for disk in disks if disk.name not in self._cut]\n",
-        "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
+        "tests/vm/fencing/test_cut.py::test_a_node_that_loses_the_store_writes_nothing_after_its_session",
     ),
     Mutant(
         "cut-that-leaves-a-disk-offline",
@@ -70,16 +71,16 @@ MUTANTS = (
         "            if guarantee in SELF_FENCING:\n",
         "            if guarantee in SELF_FENCING or guarantee is Guarantee.NONE:\n",
         "tests/vm/fencing/test_reservation.py::"
-        "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
+        "test_a_paused_node_is_taken_over_where_the_storage_refuses_it_and_nowhere_else",
     ),
     Mutant(
         "reservation-given-up-after-takeover",
         "The storage refuses a node that was taken over, also after its successor has unmounted.",
         "enforcer/daemon/reservations/leaving.py",
-        "    needed = any(m.deposed for m in others.members) or any(map(is_kept, own))\n",
+        "    needed = any(m.is_deposed for m in others.members) or any(map(is_kept, own))\n",
         "    needed = False\n",
         "tests/vm/fencing/test_reservation.py::"
-        "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
+        "test_a_paused_node_is_taken_over_where_the_storage_refuses_it_and_nowhere_else",
     ),
     Mutant(
         "fenced-without-the-agent",
@@ -87,7 +88,7 @@ MUTANTS = (
         "enforcer/daemon/fencing/fences.py",
         "went_off = seen or await",
         "went_off = gone or await",
-        "tests/vm/fencing/test_fencing.py::test_who_writes_on_without_the_store_is_switched_off_and_then_taken_over",
+        "tests/vm/fencing/test_fencing.py::test_a_node_that_writes_on_without_the_store_is_switched_off_and_then_taken_over",
     ),
     Mutant(
         "watchdog-ends-with-the-keeper",
@@ -101,7 +102,7 @@ MUTANTS = (
         "cluster-forgotten",
         "A node whose settings name another cluster stays in the one that it remembers.",
         "enforcer/settings/membership.py",
-        "    if memory is None or not _leaves(memory.settings.store, written.store):\n",
+        "    if memory is None or not _leaves_cluster(memory.settings.store, written.store):\n",
         "    if True:\n",
         "tests/unit/settings/test_membership.py::test_a_node_stays_in_its_cluster_with_its_name_and_its_cut",
     ),

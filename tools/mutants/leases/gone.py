@@ -15,7 +15,7 @@ MUTANTS = (
         "A disk that is down or offline keeps the lease.",
         _PATHS,
         "    if directory is None:\n        return {}\n",
-        '    if directory is None or not runs(directory / "device"):\n        return {}\n',
+        '    if directory is None or not is_running(directory / "device"):\n        return {}\n',
         f"{_TESTS}::test_a_disk_that_is_down_is_not_gone",
     ),
     Mutant(
@@ -46,7 +46,7 @@ MUTANTS = (
         "dead-map-forgotten",
         "The next daemon gives a dead map in use no disk either.",
         "enforcer/storage/identity/map_memory.py",
-        "            atomic_file.write(self._place / str(dev), generation)\n",
+        "            atomic_file.write(self._directory / str(dev), generation)\n",
         "",
         f"{_TESTS}::test_a_dead_map_gets_no_disk_until_its_use_ends_even_under_a_new_lease",
     ),

@@ -38,8 +38,8 @@ MUTANTS = (
         "new-session-under-a-lease",
         "The session of a node that holds a lease is not replaced.",
         "enforcer/cli/setup/new_session.py",
-        "if leases := held(who):",
-        "if leases := held({}):",
+        "if leases := held_resources(who):",
+        "if leases := held_resources({}):",
         f"{_TTL}::test_the_command_leaves_the_session_to_a_node_that_holds_a_lease",
     ),
     Mutant(

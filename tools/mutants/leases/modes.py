@@ -31,7 +31,7 @@ MUTANTS = (
         "enforcer/daemon/requests/stages/lease_mode.py",
         "        if found.dev is None or",
         '        if fstype == "ext4":\n'
-        "            request.want = Want(Mode.CW, counted)\n"
+        "            request.terms = LeaseTerms(Mode.CW, counted)\n"
         "        if found.dev is None or",
         f"{VM}::test_two_nodes_have_an_ocfs2_at_once",
     ),
@@ -47,7 +47,7 @@ MUTANTS = (
         "stale-reader-writes",
         "A reader whose lease was lost unnoticed never becomes a writer.",
         "enforcer/daemon/leases/grant/taking.py",
-        "if want.read_under and outcome.fresh:",
+        "if terms.reader_token and outcome.fresh:",
         "if False:",
         "tests/unit/daemon/usage/test_readers.py::test_a_reader_that_has_lost_its_lease_never_becomes_a_writer",
     ),

@@ -6,7 +6,7 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 MODEL = "tests/model/test_proofs.py::test_two_machines_never_write"
-RESTORE = "tests/vm/failures/test_restore.py::test_a_node_that_was_away_does_not_believe_a_restored_etcd"
+RESTORE = "tests/vm/failures/test_restore.py::test_a_node_that_was_away_does_not_trust_a_restored_etcd"
 COPIES = "tests/simulation/fencing/test_restored_copies.py"
 
 MUTANTS = (
@@ -22,7 +22,7 @@ MUTANTS = (
         "count-misses-the-disk",
         "A count reaches the store only after the disk, so a failed write strands no reboot.",
         "enforcer/keeper/counting.py",
-        "        return not trouble\n",
+        "        return not message\n",
         "        return True\n",
         f"{COPIES}::test_a_failed_count_delays_no_renewal_and_strands_nothing",
     ),
@@ -94,7 +94,7 @@ MUTANTS = (
         "unheard-node-uses-nothing",
         "A rebuild strands what an unheard node could see.",
         "enforcer/stores/rebuilding.py",
-        "for holder, luns in sees.items() if holder.node not in heard for",
+        "for holder, luns in sees.items() if holder.node not in reporters for",
         "for holder, luns in sees.items() if False for",
         MODEL,
     ),
@@ -104,6 +104,6 @@ MUTANTS = (
         "enforcer/storage/marks/recovery.py",
         "or not now.needs_recovery or",
         "or True or",
-        "tests/vm/disks/test_strangers.py::test_the_other_node_is_refused_and_told_why",
+        "tests/vm/disks/test_strangers.py::test_the_other_node_is_refused_and_learns_why",
     ),
 )

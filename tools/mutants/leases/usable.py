@@ -28,7 +28,7 @@ MUTANTS = (
         "own-name-excuses",
         "A live mark with this node's name needs a use on this node.",
         "enforcer/daemon/checks/marks.py",
-        "await self._must_write_here(device, objection)",
+        "await self._require_local_writer(device, objection)",
         "pass",
         f"{_TESTS}::test_a_live_mark_with_this_nodes_name_refuses_if_no_scan_finds_its_writer_here",
     ),

@@ -17,7 +17,7 @@ from enforcer.storage import caches, read_only
 from enforcer.storage.commands.sending import SgIo
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.marks.look import HEAD_BYTES
-from enforcer.storage.usage.scan import Usage, Writer
+from enforcer.storage.usage.scan import Usage, WritingProcess
 from tools.rig import disks
 from tools.rig.array import TRANSITIONING, ScsiPath
 from tools.rig.machine import naa, page83
@@ -62,7 +62,7 @@ class Disks(disks.Disks):
         self.mapper.opens = {each.dev: int(self._block.is_open(each)) for each in maps}
         yield self.mapper
 
-    def behind(self, tid: int, path: bytes) -> DevNum | None:
+    def resolve_path(self, tid: int, path: bytes) -> DevNum | None:
         return next((dev for dev, each in self._block.devices.items() if path == f"/dev/{each.name}".encode()), None)
 
     def inquiry(self, dev: DevNum, code: int) -> bytes:
@@ -78,7 +78,7 @@ class Disks(disks.Disks):
             return None
         return self._block.is_open(device) or any(device in (x, x.whole) for x in self._own)
 
-    def uses(self) -> dict[DevNum, Usage]:
+    def scan_uses(self) -> dict[DevNum, Usage]:
         """A slow look shows its first moment, or a later one."""
         self._kernel.conditions.cue("look")
         takes_s = self._kernel.conditions.delay_s("slow-look")
@@ -86,7 +86,7 @@ class Disks(disks.Disks):
         sleep(before_s)
         found = defaultdict[DevNum, Usage](Usage)
         for file in self._block.files:
-            if self._add_use(file, Usage()).sentence():
+            if self._add_use(file, Usage()).describe():
                 self._add_use(file, found[file.device.dev])._sources.append(partial(self._read_again, file))
         self._kernel.conditions.cue("seen")
         sleep(takes_s - before_s)
@@ -103,7 +103,7 @@ class Disks(disks.Disks):
         elif file.holder.startswith(("dm-", "md")):
             used.holders += (file.holder,)
         elif file.pid:
-            used.writers.append(Writer(file.pid, "dd"))
+            used.writers.append(WritingProcess(file.pid, "dd"))
         elif file.exclusive:
             used.claimed = True
         return used

@@ -159,7 +159,7 @@ class Gate(FakeGate):
         def interrupt() -> None:
             if self.waiting.pop(unique, None):
                 deliver(None)
-                self.requests.interrupted(unique)
+                self.requests.on_interrupt(unique)
 
         unique = self.submit(ask, deliver)
         if task.signal:
@@ -175,11 +175,11 @@ class Gate(FakeGate):
 
     # -- verdict.h, guard.h ------------------------------------------------------------------------------------------
 
-    def entry(self, device: Device) -> abi.Guard:
-        return self.tables.guard.get(device.dev.to_kernel()) or abi.Guard()
+    def entry(self, device: Device) -> abi.GuardTableEntry:
+        return self.tables.guard.get(device.dev.to_kernel()) or abi.GuardTableEntry()
 
     def deadline_ns(self) -> int:
-        return int((self.tables.deadline.get(0) or abi.Deadline()).deadline_ns)
+        return int((self.tables.deadline.get(0) or abi.DeadlineEntry()).deadline_ns)
 
     def _facts(self, device: Device) -> tuple[GuardState, GuardFlag, int, int]:
         entry = self.entry(device)
@@ -190,10 +190,10 @@ class Gate(FakeGate):
         return GuardState(entry.state), flags, boot_ns(), self.deadline_ns()
 
     def live(self, device: Device) -> bool:
-        return decide.live(*self._facts(device))
+        return decide.is_lease_live(*self._facts(device))
 
     def _allows_unknown(self) -> bool:
-        return bool((self.tables.config.get(0) or abi.Config()).unknown_allow)
+        return bool((self.tables.config.get(0) or abi.GateConfig()).unknown_allow)
 
     def needs_no_lease(self, device: Device) -> bool:
         entry = self.tables.guard.get(device.dev.to_kernel())
@@ -226,7 +226,7 @@ class Gate(FakeGate):
         early = file.holder == "btrfs"
         pool = file.holder.startswith("md")
         allows = self._allows_unknown()
-        question = decide.GuardQuestion(
+        question = decide.GuardInput(
             *facts, True, in_mount, not early, False, allows, early=early, pool=pool, will_ask=frame.will_ask
         )
         decision = decide.decide(question)
@@ -247,8 +247,8 @@ class Gate(FakeGate):
 
     # -- ledger.h ----------------------------------------------------------------------------------------------------
 
-    def counts(self, device: Device) -> abi.Ledger:
-        counts = self.tables.ledger.get(device.dev.to_kernel()) or abi.Ledger()
+    def counts(self, device: Device) -> abi.LedgerEntry:
+        counts = self.tables.ledger.get(device.dev.to_kernel()) or abi.LedgerEntry()
         self.tables.ledger.put(device.dev.to_kernel(), counts)
         return counts
 
@@ -259,7 +259,7 @@ class Gate(FakeGate):
             flags = UseFlag.BY_PROGRAM | UseFlag.UNPERMITTED if file.pid else 0
             if file.holder == "btrfs" and in_mount:
                 flags = UseFlag.EARLY if file.exclusive else UseFlag.UNPERMITTED
-            use = abi.Use(dev=file.device.dev.to_kernel(), since_ns=boot_ns(), tgid=file.pid, flags=flags)
+            use = abi.UseEntry(dev=file.device.dev.to_kernel(), since_ns=boot_ns(), tgid=file.pid, flags=flags)
             self.tables.uses.put(file.key, use)
             counts = self.counts(file.device)
             counts.uses += 1
@@ -316,7 +316,7 @@ class Gate(FakeGate):
             table.delete(number)
         if (whole := self.entry(device.whole)).state:
             state = GuardState.FREE if whole.state in (GuardState.LIVE, GuardState.CLOSING) else whole.state
-            self.tables.guard.put(number, abi.Guard(state=state, flags=whole.flags, error=whole.error))
+            self.tables.guard.put(number, abi.GuardTableEntry(state=state, flags=whole.flags, error=whole.error))
         self.report(EventKind.DEVICE_ADDED, device.dev)
 
 

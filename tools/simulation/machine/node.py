@@ -16,9 +16,9 @@ from typing import Any, cast
 
 from enforcer import settings
 from enforcer.audit.journal import Journal
-from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.base.loop import DaemonLoop
 from enforcer.daemon.service import Service
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.keeper.duties import Keeper
 from enforcer.linux.files import room
 from enforcer.model.disks.resource import Device, DevNum
@@ -75,7 +75,7 @@ _FILES = {
 }
 
 
-class _DaemonLoop(Loop, VirtualLoop):
+class _DaemonLoop(DaemonLoop, VirtualLoop):
     """The daemon's own loop, with its pool of threads. Its only child process is the fence agent."""
 
     switches: dict[str, Switch]
@@ -214,10 +214,10 @@ class Boot:
         try:
             self._daemon() if program == "daemon" else self._keeper()
         except OSError as error:
-            if not (room.lack_in(error) and Path(error.filename).is_relative_to(self.host.root / "run")):
+            if not (room.find_space_error(error) and Path(error.filename).is_relative_to(self.host.root / "run")):
                 raise
             self.node.conditions.note(f"kill-{program}")
-            self.kill(program, room.AGAIN_S)
+            self.kill(program, room.RETRY_S)
 
     def _keeper(self) -> None:
         single_instance.lock("enforcer-keeper", self.host.root / "run/keeper.lock")
@@ -244,7 +244,7 @@ class Boot:
         loop.switches = self.node.switches
         self._loops["daemon"] = loop
         self.kernel.uevents = _Uevents(loop)
-        start = Start(
+        start = StartOptions(
             self.node.settings,
             audit_only=self.node.audit_only,
             root=self.host.root,

@@ -48,7 +48,7 @@ class Revoker:
             if not promises:
                 sleep(_LOOK_S)
                 continue
-            deadline = files.read_deadline(self._run_dir) or files.Deadline(0, 0, 0, 0)
+            deadline = files.read_deadline(self._run_dir) or files.KeeperDeadline(0, 0, 0, 0)
             left_s = (deadline.stop_ns - boot_ns()) / 1e9
             if left_s <= 0 and (uncut := self._uncut(promises)):
                 self._judges.not_renewed(self._kernel, "cuts its disks")
@@ -89,7 +89,7 @@ class Revoker:
 
     def _note(self, removal: Removal) -> None:
         with contextlib.suppress(OSError):
-            removals.note_in_any_case(self._run_dir, removal, self._late)
+            removals.record_removal_or_defer(self._run_dir, removal, self._late)
 
     def _obey_daemon(self) -> None:
         """Bring back the disks for which the daemon has scanned, or that it has set running."""
@@ -112,5 +112,5 @@ class Revoker:
         cut = tuple(sorted({device.name for device in devices if device.cut}))
         if cut != self._told:
             with contextlib.suppress(OSError):
-                files.write_beat(self._run_dir, files.Beat(boot_ns() + 10**15, 0, cut, removes=True))
+                files.write_heartbeat(self._run_dir, files.RevokerHeartbeat(boot_ns() + 10**15, 0, cut, removes=True))
                 self._told = cut

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Puts the simulated operating system behind Python's standard library. It cannot be undone, so it is for a fork.
 
-Nothing of the product is replaced here. All else reaches it as an argument of ``Start`` or ``Keeper``.
+Nothing of the product is replaced here. All else reaches it as an argument of ``StartOptions`` or ``Keeper``.
 """
 
 from __future__ import annotations

@@ -128,7 +128,7 @@ class _Admin:
         boot.kill("daemon", _NEVER_S)
         boot.kernel.gate.enforces = False
         if "keeper" in boot.running:
-            tell = detached.tell(self._node.settings, boot.host.root)
+            tell = detached.publish_gate_off(self._node.settings, boot.host.root)
             Process(f"{boot.id} detach", boot.host).spawn(lambda: VirtualLoop().run_until_complete(tell)).join()
 
     def _detach_between_sessions(self) -> None:
@@ -189,12 +189,12 @@ def _judge(site: Site) -> None:
     for node in (node for node in site.nodes if statuses[node.name]):
         status = statuses[node.name]
         holes = _holes(site, node.boot)
-        first = headline.of_answer(status)
+        first = headline.node_headline(status)
         site.counts["holes"] += bool(holes)
         site.counts["protected"] += first.verdict == "Protected"
         if holes and first.verdict in ("Protected", "Protected, but"):
             world.wrong("false-protected", f"{node.name} says '{first}', but these can write unasked: {holes}")
-        if holes and headline.of_cluster(_ask(node.boot, "cluster-status")).verdict.startswith("Protected"):
+        if holes and headline.cluster_headline(_ask(node.boot, "cluster-status")).verdict.startswith("Protected"):
             world.wrong("false-protected", f"{node.name} calls its cluster protected, in spite of {holes}")
         for other, lun in holes:
             if not _names(status, other, lun) or (statuses[other] and not _names(statuses[other], other, lun)):
@@ -213,7 +213,7 @@ def _judge_healthy(site: Site) -> None:
     for node in site.nodes:
         status = _ask(node.boot, "status")
         cluster = _ask(node.boot, "cluster-status")
-        verdicts = {headline.of_answer(status).verdict, headline.of_cluster(cluster).verdict}
+        verdicts = {headline.node_headline(status).verdict, headline.cluster_headline(cluster).verdict}
         if status["findings"] or cluster["findings"] or verdicts != {"Protected"}:
             found = status["findings"] or cluster["findings"]
             world.wrong("false-finding", f"{node.name} of a healthy cluster says {verdicts}: {found}")

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
-    """What enforcing would break. ``commands`` end that without harm, if there are any."""
+class SetupBlocker:
+    """Something that enforcing would break. ``commands``, if any, remove it without harm."""
 
     what: str
     remedy: str

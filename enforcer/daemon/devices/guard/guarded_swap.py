@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which of the active swap was switched on on a device that was guarded then: a use like any other, under a lease.
+"""Remember which active swap was switched on while its device was guarded.
 
-All other swap is the node's own, and unguards what it lies on with everything below. The guard's table tells both apart
-at first. But an entry there ends with the rule that it comes from, and the table with ``enforcerd --detach``, while the
-swap goes on. So what was seen guarded once is remembered until it is switched off: in the run directory, which no boot
-survives and a daemon does.
+Such swap is a use like any other, under a lease. All other swap is the node's own, and unguards its device and
+everything below. The guard's table tells both apart at first. But an entry there ends with its rule, and the table with
+``enforcerd --detach``, while the swap goes on. So swap that was once seen guarded is remembered until it is switched
+off. The file is in the run directory, which survives a daemon but not a boot.
 """
 
 from __future__ import annotations
@@ -22,28 +22,34 @@ FILE = "guarded-swap"  # a line each: MAJOR:MINOR
 
 
 class GuardedSwap:
-    """Remembers it. ``in_table(dev)``: whether the guard's table has the device as guarded now."""
+    """Persistent set of guarded swap devices.
+
+    ``in_table(dev)`` returns True if the guard's table has the device as guarded now.
+    """
 
     def __init__(self, in_table: Callable[[DevNum], bool], run_dir: Path | None) -> None:
-        """Without ``run_dir`` it is remembered as long as this object."""
+        """Set up the record. Without ``run_dir`` it lasts only as long as this object."""
         self._in_table, self._file = in_table, run_dir / FILE if run_dir else None
         self._known: frozenset[DevNum] | None = None
-        self._all = False  # what was remembered cannot be read
+        self._unreadable = False  # what was remembered cannot be read
         self._seen: set[DevNum] = set()
         self._late = LateWrites()
 
     def was_guarded(self, dev: DevNum) -> bool:
-        """True if active swap on this device is none of the node's own."""
+        """True if active swap on this device is a guarded use, and not the node's own."""
         before = self._read()
-        if dev in before or self._all or self._in_table(dev):
+        if dev in before or self._unreadable or self._in_table(dev):
             self._seen.add(dev)
         return dev in self._seen
 
-    def looked(self, *, at_everything: bool) -> None:
-        """The look at all active swap is over: what was not asked about is off now, if nothing was left out."""
+    def finish_scan(self, *, complete: bool) -> None:
+        """Finish a scan of all active swap.
+
+        If the scan was ``complete``, swap that was not asked about is off now.
+        """
         before, seen = self._read(), frozenset(self._seen)
         self._seen.clear()
-        now = seen if at_everything else seen | before
+        now = seen if complete else seen | before
         if now != before:
             self._write(now)
 
@@ -56,7 +62,7 @@ class GuardedSwap:
                 self._known = frozenset()
             except (OSError, ValueError) as error:
                 log.error("%s cannot be read (%s): no swap is taken for the node's own", self._file, error)
-                self._known, self._all = frozenset(), True
+                self._known, self._unreadable = frozenset(), True
         return self._known
 
     def _write(self, seen: frozenset[DevNum]) -> None:

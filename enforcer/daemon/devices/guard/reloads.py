@@ -26,27 +26,30 @@ from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 _FIRST_PAUSE_S = 0.02
-_LONGEST_PAUSE_S = 0.5
+_MAX_PAUSE_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Reload:
-    """A table for a map that has one."""
+class TableReload:
+    """A new table for a map that already has one."""
 
     dev: DevNum
-    live: int | None  # the hash of the table that it has, if that could be read
+    live_hash: int | None  # the hash of the table that it has, if that could be read
     below: tuple[Device, ...] | None = None  # the devices that the new one names, if all were found
 
 
 @dataclass(slots=True)
 class _Watch:
-    live: int | None
+    live_hash: int | None
     devices: set[DevNum] = field(default_factory=set)  # the map and those above it, unless guarded before
     loaders: list[Callable[[], bool]] = field(default_factory=list)
 
 
-class Reloads:
-    """Belongs to one event loop. Its work ends when :meth:`run` is cancelled."""
+class TableReloads:
+    """Watches table loads of unguarded maps.
+
+    It belongs to one event loop. Its work ends when :meth:`run` is cancelled.
+    """
 
     def __init__(self, devices: Devices, disks: DiskAccess) -> None:
         self._devices = devices
@@ -54,24 +57,27 @@ class Reloads:
         self._watches: dict[DevNum, _Watch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def asked(self, mapped: Device | None) -> Reload | None:
+    async def describe_reload(self, mapped: Device | None) -> TableReload | None:
         """Describe a map before its load is judged; None if that concerns no unguarded device. Nothing changes."""
         if mapped is None or not (mapped.dev in self._watches or self._unguarded(mapped.dev)):
             return None
-        return Reload(mapped.dev, await asyncio.to_thread(self._live, mapped.dev))
+        return TableReload(mapped.dev, await asyncio.to_thread(self._live_hash, mapped.dev))
 
-    def begin(self, reload: Reload, loading: Callable[[], bool]) -> None:
-        """Call this before the kernel gets the table. ``loading()`` is true as long as the caller may load it."""
-        watch = self._watch(reload.dev, reload.live)
+    def start(self, reload: TableReload, loading: Callable[[], bool]) -> None:
+        """Start watching a reload, before the kernel gets the table.
+
+        ``loading()`` is true as long as the caller may load it.
+        """
+        watch = self._watch(reload.dev, reload.live_hash)
         watch.loaders.append(loading)
         unguarded = set(self._unguarded(reload.dev))
         if watch.devices <= unguarded - self._devices.classifier.withheld.keys():
-            watch.live = reload.live  # a harmless table may have gone live since the watch began
+            watch.live_hash = reload.live_hash  # a harmless table may have gone live since the watch began
         watch.devices |= unguarded
         for dev in watch.devices & self._devices.known.keys():
             if reload.below is None or not self._stays_unguarded(self._devices.known[dev].device, reload.below):
                 self._devices.scanner.withhold(dev, loading)
-        self._devices.classifier.judge_anew(reload.dev)
+        self._devices.classifier.reclassify_one(reload.dev)
 
     async def run(self) -> None:
         """Take up the tables that were loaded before this daemon, and wait for its end."""
@@ -80,9 +86,9 @@ class Reloads:
         maps = (each.device for each in known.values() if each.guarding.guarded and each.device.name.startswith("dm-"))
         try:
             for dev in [device.dev for device in maps if not free.isdisjoint(device.below)]:
-                live = await asyncio.to_thread(self._live, dev)
+                live_hash = await asyncio.to_thread(self._live_hash, dev)
                 if await asyncio.to_thread(self._has_two_tables, dev):
-                    self._watch(dev, live).devices.update(self._stack(dev))
+                    self._watch(dev, live_hash).devices.update(self._stack(dev))
             await asyncio.Event().wait()
         finally:
             for task in self._tasks:
@@ -92,24 +98,26 @@ class Reloads:
         return [dev, *(device.dev for device in self._devices.catalogue.above(dev))]
 
     def _unguarded(self, dev: DevNum) -> list[DevNum]:
-        there = filter(None, map(self._devices.known.get, self._stack(dev)))
-        return [known.device.dev for known in there if not known.guarding.guarded and not known.device.system]
+        stacked = filter(None, map(self._devices.known.get, self._stack(dev)))
+        return [known.device.dev for known in stacked if not known.guarding.guarded and not known.device.system]
 
     def _stays_unguarded(self, device: Device, below: Sequence[Device]) -> bool:
-        """Tell whether a device needs no lease if it comes to lie on these too."""
-        reached = {whole for resource in device.resources for whole in resource.wholes()}
+        """Return True if a device needs no lease when it comes to lie on these too."""
+        reached = {whole for resource in device.resources for whole in resource.with_ancestors()}
         new = [each for each in below if not reached.issuperset(each.resources) or each.problem]
         if any((known := self._devices.known.get(each.dev)) is None or known.guarding.guarded for each in new):
             return False
-        coming = widened(device, below)
+        expected = widened(device, below)
         # A rule may name only the volume or partition that the device will be on the new disk.
         parts = {resource.path[-1:] for resource in device.resources}
-        there = {ResourceId(r.lun, r.path + part) for each in new for r in each.resources for part in {(), *parts}}
-        return self._devices.classifier.stays_unguarded(replace(coming, resources=tuple(sorted(there))))
+        new_resources = {
+            ResourceId(r.lun, r.path + part) for each in new for r in each.resources for part in {(), *parts}
+        }
+        return self._devices.classifier.stays_unguarded(replace(expected, resources=tuple(sorted(new_resources))))
 
-    def _watch(self, dev: DevNum, live: int | None) -> _Watch:
+    def _watch(self, dev: DevNum, live_hash: int | None) -> _Watch:
         if dev not in self._watches:
-            self._watches[dev] = _Watch(live)
+            self._watches[dev] = _Watch(live_hash)
             self._devices.table.reloading.add(dev)
             task = asyncio.create_task(self._follow(dev, self._watches[dev]))
             self._tasks.add(task)
@@ -120,31 +128,31 @@ class Reloads:
         pause_s = _FIRST_PAUSE_S
         while self._watches.get(dev) is watch:
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, _MAX_PAUSE_S)
             try:
-                await self._round(dev, watch)
+                await self._poll(dev, watch)
             except (OSError, EnforcerError) as error:
                 log.warning("the map %s could not be inspected after a table load: %s", dev, error)
 
-    async def _round(self, dev: DevNum, watch: _Watch) -> None:
-        """Look at the map when a load has ended, and for the last time when it has only one table."""
+    async def _poll(self, dev: DevNum, watch: _Watch) -> None:
+        """Scan the map when a load has ended, and for the last time when it has only one table."""
         ended = [loading for loading in watch.loaders if not loading()]
         waits = len(ended) < len(watch.loaders) or await asyncio.to_thread(self._has_two_tables, dev)
         if waits and not ended:
             return
-        await self._devices.scanner.look_at(watch.devices.union(self._stack(dev)))
-        live = await asyncio.to_thread(self._live, dev)
+        await self._devices.scanner.scan(watch.devices.union(self._stack(dev)))
+        live_hash = await asyncio.to_thread(self._live_hash, dev)
         watch.loaders = [loading for loading in watch.loaders if loading not in ended]
         if waits or watch.loaders:
             return
         del self._watches[dev]
         self._devices.table.reloading.discard(dev)
-        self._devices.classifier.judge_anew(dev)
-        if live is not None and live == watch.live:
+        self._devices.classifier.reclassify_one(dev)
+        if live_hash is not None and live_hash == watch.live_hash:
             for each in watch.devices:
                 self._devices.classifier.forget_former_disks(each)
 
-    def _live(self, dev: DevNum) -> int | None:
+    def _live_hash(self, dev: DevNum) -> int | None:
         """Hash the live table. The table itself may hold a key."""
         try:
             return hash(dmtable.targets_of(self._disks, dev))
@@ -152,7 +160,10 @@ class Reloads:
             return None
 
     def _has_two_tables(self, dev: DevNum) -> bool:
-        """A table that is cleared or replaced keeps its disks a moment longer (table_clear, drivers/md/dm-ioctl.c)."""
+        """Return True if a map has an inactive table, or still holds the disks of one.
+
+        A table that is cleared or replaced keeps its disks a moment longer (table_clear, drivers/md/dm-ioctl.c).
+        """
         try:
             if dmtable.targets_of(self._disks, dev, loaded=True):
                 return True

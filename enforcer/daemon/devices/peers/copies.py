@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells which LUNs a rule calls copies, with ``copy = true``.
+"""Identify the LUNs that a rule declares to be copies, with ``copy = true``.
 
 A copy has the marks and the UUIDs of its origin, and they say nothing about its own use. The key is only the
 administrator's word. So it changes no lease of the LUN itself, and a mark that is still being written refuses anyway.
@@ -18,25 +18,28 @@ from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, Device, DevNum, Res
 from enforcer.policy.engine import copy_rule
 
 
-def or_a_copy(remedy: str, lun: str = "this LUN") -> str:
-    """Extend the remedy for a sign of use that a copy would show too. Its command stays at the end of the line."""
+def with_copy_remedy(remedy: str, lun: str = "this LUN") -> str:
+    """Extend the remedy for a sign of use that a copy would show too.
+
+    Its command stays at the end of the line.
+    """
     key = f"only if {lun} is a copy that the storage has made, set copy = true in its rule"
     return f"first look for the other machine; {key}; otherwise {remedy}"
 
 
 class Copies:
-    """Asks the first rule that guards a device."""
+    """Identifies copies by the first rule that guards a device."""
 
     def __init__(self, devices: Catalogue, policy: CurrentPolicy) -> None:
         self._devices = devices
         self._policy = policy
 
-    def cover(self, resources: Collection[ResourceId]) -> bool:
-        """Tell whether there are resources, and all of them lie on copies."""
+    def are_copies(self, resources: Collection[ResourceId]) -> bool:
+        """Return True if there are resources, and all of them lie on copies."""
         return self._policy.now.index.has_copies and bool(resources) and all(map(self._is_copy, resources))
 
     def _is_copy(self, resource: ResourceId) -> bool:
-        around = [device for whole in resource.wholes() for device in self._devices.exactly(whole)]
+        around = [device for whole in resource.with_ancestors() for device in self._devices.with_resource(whole)]
         if around:
             return any(copy_rule(self._policy.now, device) for device in around)
         # An array often shows a copy to the backup host alone. Then only its name is known here.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What other nodes call the disks of this one, and what this node does about it.
+"""The names that other nodes give to this node's disks, and how leases cover them.
 
 **An older node** may know a disk by another name. While nodes are upgraded one by one, a use of the disk takes both
 names, so that the older node and this one cannot have it at once. This ends by itself:
@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 
 from enforcer.daemon.devices.guard.grips import most_specific
 from enforcer.model.disks.disk_content import is_content_name
-from enforcer.model.disks.disk_facts import MOST_MODEL, DiskFacts, Published
+from enforcer.model.disks.disk_facts import MAX_MODEL_CHARS, DiskFacts, PublishedFacts
 from enforcer.model.disks.resource import GIVE_A_NAME, Device, ResourceId
 from enforcer.storage.identity.factory_ids import shipped_with
 from enforcer.storage.identity.names import is_node_only, sanitise
@@ -43,82 +43,82 @@ class Neighbour:
     """Another node."""
 
     node: str
-    published: Published
+    published: PublishedFacts
     active: bool  # it lives, or has leases that nobody may take over
 
 
 @dataclass(frozen=True, slots=True)
 class OtherNames:
-    """What is known of the other nodes. Until anything is, every former name may be in use."""
+    """The other nodes' names for disks. Until they are known, every former name may be in use."""
 
     neighbours: tuple[Neighbour, ...] | None = None
     leased: frozenset[str] = frozenset()  # LUN names under which others hold leases
-    two_disks: Mapping[str, str] = field(default_factory=dict)  # LUN name -> the sentence that says so
+    name_collisions: Mapping[str, str] = field(default_factory=dict)  # LUN name -> the sentence that says so
     disagreements: tuple[str, ...] = ()  # for people
-    unlike: tuple[tuple[str, str], ...] = ()  # the same, each after its LUN
+    disagreements_by_lun: tuple[tuple[str, str], ...] = ()  # the same, each after its LUN
 
-    def also_taken(self, device: Device, held: Container[ResourceId]) -> frozenset[ResourceId]:
-        """What a use of the device takes besides its resources. ``held``: what this node holds."""
+    def alias_resources(self, device: Device, held: Container[ResourceId]) -> frozenset[ResourceId]:
+        """Return what a use of the device leases besides its resources. ``held`` is what this node holds."""
         return frozenset(
             each
             for each in device.former
-            if self._used(each.lun, device) or (each in held and not _all_held(device.resources, held))
+            if self._is_name_in_use(each.lun, device) or (each in held and not _all_held(device.resources, held))
         )
 
-    def _used(self, lun: str, device: Device) -> bool:
+    def _is_name_in_use(self, lun: str, device: Device) -> bool:
         if is_node_only(lun):
             return False
         if self.neighbours is None or lun in self.leased:
             return True
-        shared = bool(device.unidentified) or _is_constant(lun)
+        shared = bool(device.unidentified) or _is_factory_default(lun)
         return any(
             lun in each.published.luns
-            and (each.published.older or lun.startswith(VIRTIO))
+            and (each.published.has_older_naming or lun.startswith(VIRTIO))
             and (each.active or not shared)
             for each in self.neighbours
         )
 
-    def unclear(self, device: Device) -> bool:
-        """True until it is known whether an older node may use the device by no name that could tell."""
+    def is_unclear(self, device: Device) -> bool:
+        """True until it is known whether an older node may use the device without a shared name."""
         return self.neighbours is None and bool(_new_name(device))
 
     def older_users(self, device: Device) -> tuple[str, ...]:
-        """The older nodes that may use the device too, and by no name that could tell."""
+        """Return the older nodes that may use the device too, without a shared name."""
         if not _new_name(device):
             return ()
-        return tuple(each.node for each in self.neighbours or () if each.published.older and each.active)
+        return tuple(each.node for each in self.neighbours or () if each.published.has_older_naming and each.active)
 
     def objection(self, device: Device) -> tuple[str, str] | None:
-        """Why nothing new may begin on a device, and what to do."""
+        """Return why no new use may start on a device, and the remedy."""
         if older := " and ".join(self.older_users(device)):
-            why = f"{older} may use {_new_name(device)} too, and runs an older enforcer that does not know this name"
+            reason = f"{older} may use {_new_name(device)} too, and runs an older enforcer that does not know this name"
             return (
-                why,
+                reason,
                 f"upgrade enforcer on {older}; if that node is gone for good: enforcer who, enforcer fence confirm",
             )
         hardware = {twin for _, twin in device.twins}  # an administrator has said which disk it is
         luns = dict.fromkeys(r.lun for r in device.resources if r.lun not in hardware)
         return next(
             (
-                (self.two_disks[lun], f"{GIVE_A_NAME}: the same on both nodes if it is one disk")
+                (self.name_collisions[lun], f"{GIVE_A_NAME}: the same on both nodes if it is one disk")
                 for lun in luns
-                if lun in self.two_disks
+                if lun in self.name_collisions
             ),
             None,
         )
 
 
-def compared(
+def find_mismatches(
     here: str, mine: Mapping[str, DiskFacts], neighbours: Iterable[Neighbour]
 ) -> Iterator[tuple[str, str, bool]]:
-    """LUNs that do not look alike on two nodes: the name, a sentence, and whether they must be two disks."""
+    """Yield the LUNs that differ on two nodes: the name, a message, and whether they must be two disks."""
     for each in neighbours:
         for lun, theirs in sorted(each.published.disks.items()) if each.active else ():
             ours = mine.get(lun)
             if ours is None:
                 continue
             if ours.model and theirs.model and ours.model != theirs.model:
-                models = f"{_shown(ours.model)} on {here} and {_shown(theirs.model)} on {each.node}"
+                models = f"{_format_model(ours.model)} on {here} and {_format_model(theirs.model)} on {each.node}"
                 yield lun, f"{lun} seems to be the name of two disks: {models}", True
             elif ours.size_bytes and theirs.size_bytes and ours.size_bytes != theirs.size_bytes:
                 sizes = f"{ours.size_bytes} bytes on {here} and {theirs.size_bytes} bytes on {each.node}"
@@ -129,8 +129,8 @@ def compared(
                 )
 
 
-def described(devices: Iterable[Device]) -> dict[str, DiskFacts]:
-    """Size and model of each LUN, from the lowest device that is the whole of it."""
+def describe_luns(devices: Iterable[Device]) -> dict[str, DiskFacts]:
+    """Return the size and model of each LUN, from the lowest device that is the whole of it."""
     found: dict[str, Device] = {}
     for device in devices:
         for resource in device.resources:
@@ -148,10 +148,10 @@ def _model(lun: str, disk: Device) -> str:
     """
     if lun.startswith(GIVEN) or is_content_name(lun) or _EMULATED.search(disk.model):
         return ""
-    return sanitise(disk.model).replace(":", "%3A")[:MOST_MODEL]
+    return sanitise(disk.model).replace(":", "%3A")[:MAX_MODEL_CHARS]
 
 
-def _shown(model: str) -> str:
+def _format_model(model: str) -> str:
     return f'"{model.replace("_", " ")}"'
 
 
@@ -159,17 +159,17 @@ def _new_name(device: Device) -> str:
     """The name of a LUN for which older nodes have none that all of them share, or ""."""
     if not any(r.lun.startswith((DRBD, GIVEN)) for r in device.resources):
         return ""
-    told = {given for given, _ in device.twins}
+    named = {given for given, _ in device.twins}
     if any(not is_node_only(each.lun) for each in device.former):
-        told.update(r.lun for r in device.resources if r.lun.startswith(GIVEN))
-    return next((r.lun for r in device.resources if r.lun.startswith((DRBD, GIVEN)) and r.lun not in told), "")
+        named.update(r.lun for r in device.resources if r.lun.startswith(GIVEN))
+    return next((r.lun for r in device.resources if r.lun.startswith((DRBD, GIVEN)) and r.lun not in named), "")
 
 
 def _all_held(wanted: Collection[ResourceId], held: Container[ResourceId]) -> bool:
     return bool(wanted) and all(most_specific(held, each) is not None for each in wanted)
 
 
-def _is_constant(lun: str) -> bool:
+def _is_factory_default(lun: str) -> bool:
     """True if the serial number or WWN in a name is one that a maker ships with every disk."""
     value = lun.replace("_", "-").rpartition("-")[2]
     return bool(shipped_with(value.removeprefix("0x")))

@@ -6,8 +6,8 @@ from __future__ import annotations
 import asyncio
 
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.peers.other_names import described
-from enforcer.model.disks.disk_facts import Published
+from enforcer.daemon.devices.peers.other_names import describe_luns
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.storage.identity.names import is_node_only
 
 
@@ -16,9 +16,9 @@ class Publication:
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
-        self._published: tuple[int, Published] | None = None  # and after how many changes it was made
+        self._published: tuple[int, PublishedFacts] | None = None  # and after how many changes it was made
 
-    def published(self) -> Published:
+    def published(self) -> PublishedFacts:
         """Describe this node's disks for the others. It may be called in a thread."""
         changes = self._catalogue.changes
         if self._published is None or self._published[0] != changes:
@@ -27,12 +27,12 @@ class Publication:
                 frozenset(r.lun for r in resources if not is_node_only(r.lun))
                 for resources in ([r for d in shown for r in d.resources], [r for d in shown for r in d.former])
             )
-            disks = {lun: disk for lun, disk in described(shown).items() if lun in luns}
-            self._published = changes, Published(luns, former - luns, disks)
+            disks = {lun: disk for lun, disk in describe_luns(shown).items() if lun in luns}
+            self._published = changes, PublishedFacts(luns, former - luns, disks)
         return self._published[1]
 
-    async def now(self) -> Published:
-        """The same for the loop. Only a new description needs a thread."""
+    async def published_async(self) -> PublishedFacts:
+        """Return :meth:`published` without blocking the loop. Only a new description needs a thread."""
         if self._published is not None and self._published[0] == self._catalogue.changes:
             return self._published[1]
         return await asyncio.to_thread(self.published)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Checks the disks around a grant: their names before it, and afterwards their maps, caches and marks.
+"""Checks the disks around a grant: their names before it, and their maps, caches and marks after it.
 
-The volumes of a joint grant share one look at the disks below them. Each then has its own look, in its own turn.
+The volumes of a joint grant share one check of the disks below them. Each then has its own check, under its own lock.
 
 For one second, first uses of volumes also share the answers of a LUN about its name and its reservation, while the
 lease of the one that has asked is unbroken. That is a trade: a remapped path, or a foreign reservation, that appears
@@ -15,167 +15,217 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
-from enforcer.daemon.checks.caches import Freshness, Layers, layer_of
+from enforcer.daemon.checks.caches import CacheInvalidator, DeviceLayers, layer_of
 from enforcer.daemon.checks.grant_reads import GrantReads
-from enforcer.daemon.checks.marks import Look, Vetoes
+from enforcer.daemon.checks.marks import MarkChecker, MarkScan
 from enforcer.daemon.checks.partitions import Misplaced
 from enforcer.daemon.checks.paths import PathChecks
-from enforcer.daemon.leases.grant.lease_need import Need
+from enforcer.daemon.leases.grant.lease_need import LeaseNeed
 from enforcer.daemon.leases.grant.usable import make_usable
-from enforcer.daemon.leases.holdings import Unbroken
-from enforcer.daemon.leases.ledger import Ledger
+from enforcer.daemon.leases.holdings import UnbrokenLeases
+from enforcer.daemon.leases.ledger import LeaseLedger
 from enforcer.daemon.usage.proofs import Checked, InUse, NoBlocks
-from enforcer.daemon.usage.scans import Scans
+from enforcer.daemon.usage.scans import UsageScanner
 from enforcer.model import request_clock
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId
 from enforcer.model.disks.volumes import CHANGE
-from enforcer.model.lease import Denied, Lease, Standing
+from enforcer.model.lease import Denied, Lease, LeaseStatus
 from enforcer.storage.marks import reservation
 from enforcer.util.replace import replace
 
 SHARED_NS = SECOND_NS
-_CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
+_CHANGED = Denied(LeaseStatus.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
 
 
 @dataclass(frozen=True, slots=True)
-class DisksSeen:
-    """One look at some devices after a grant."""
+class GrantCheckResult:
+    """Result of one check of some devices after a grant."""
 
-    trouble: str = ""  # with their caches or their partition table
-    marks: Mapping[DevNum, Any] = field(default_factory=dict)  # the answers to the questions of a ``Look``
-    read_s: Mapping[DevNum, float] = field(default_factory=dict)  # as in ``Look``
+    error: str = ""  # with their caches or their partition table
+    marks: Mapping[DevNum, Any] = field(default_factory=dict)  # the answers to the questions of a ``MarkScan``
+    read_s: Mapping[DevNum, float] = field(default_factory=dict)  # as in ``MarkScan``
     reads: GrantReads = field(default_factory=lambda: GrantReads({}))
 
     @property
     def has_failed(self) -> bool:
-        """Such a look serves nobody else, because the next one may succeed."""
-        return bool(self.trouble) or any(isinstance(answer, Exception) for answer in self.marks.values())
+        """True if the check failed. Such a result is not shared, because the next check may succeed."""
+        return bool(self.error) or any(isinstance(answer, Exception) for answer in self.marks.values())
 
 
-class _Confirmation(NamedTuple):
-    """A LUN had its name, and no reservation that shuts this node out."""
+class _LunConfirmation(NamedTuple):
+    """Record that a LUN had its name, and no reservation that shuts this node out."""
 
     asked_ns: int
     lease: Lease
 
 
 class DiskChecks:
-    """All methods run on the daemon's loop."""
+    """Checks of the disks before and after a grant. All methods run on the daemon's loop."""
 
-    def __init__(self, ledger: Ledger, paths: PathChecks, vetoes: Vetoes, freshness: Freshness, scans: Scans) -> None:
-        self._ledger, self._held, self._now_ns = ledger, ledger.held, ledger.turns.now_ns
-        self._paths, self._vetoes, self._freshness, self._scans = paths, vetoes, freshness, scans
-        self._confirmed: dict[str, _Confirmation] = {}
+    def __init__(
+        self,
+        ledger: LeaseLedger,
+        paths: PathChecks,
+        mark_checker: MarkChecker,
+        invalidator: CacheInvalidator,
+        scans: UsageScanner,
+    ) -> None:
+        self._ledger, self._held, self._now_ns = ledger, ledger.held, ledger.locks.now_ns
+        self._paths, self._mark_checker, self._invalidator, self._scans = paths, mark_checker, invalidator, scans
+        self._confirmed: dict[str, _LunConfirmation] = {}
 
     def are_confirmed(self, resources: Iterable[ResourceId]) -> bool:
-        """Tell whether the first use of another volume has just asked all these LUNs."""
+        """Return True if the first use of another volume has just checked all these LUNs."""
 
-        def holds(said: _Confirmation | None) -> bool:
-            held = said and self._now_ns() - said.asked_ns < SHARED_NS and self._held.get(said.lease.resource)
-            return bool(said and held and held.life.live and held.lease.token == said.lease.token)
+        def is_valid(confirmation: _LunConfirmation | None) -> bool:
+            held = (
+                confirmation
+                and self._now_ns() - confirmation.asked_ns < SHARED_NS
+                and self._held.get(confirmation.lease.resource)
+            )
+            return bool(confirmation and held and held.state.live and held.lease.token == confirmation.lease.token)
 
-        return all(holds(self._confirmed.get(resource.lun)) for resource in resources)
+        return all(is_valid(self._confirmed.get(resource.lun)) for resource in resources)
 
-    async def against_paths(self, need: Need, left_s: float) -> Denied | None:
+    async def check_paths(self, need: LeaseNeed, left_s: float) -> Denied | None:
         """Check that the paths still lead to the LUN. A use that has begun needs its lease anyway."""
-        if need.in_use or need.ties:
+        if need.in_use or need.only_adds_pools:
             return None
         request_clock.step(("the paths of {}", need.device.dev))
-        return await self._paths.against(need.device, left_s)
+        return await self._paths.check(need.device, left_s)
 
-    async def look_below(self, leases: Collection[Lease], need: Need, asked_ns: int | None) -> DisksSeen:
-        """Look at the disks below new leases of volumes, in the turn of their LUNs.
+    async def check_disks_below(
+        self, leases: Collection[Lease], need: LeaseNeed, asked_ns: int | None
+    ) -> GrantCheckResult:
+        """Check the disks below new leases of volumes, under the locks of their LUNs.
 
         ``asked_ns``: when their paths were asked for this grant; None if they were confirmed before.
         """
         volumes = {lease.resource for lease in leases}
-        look = self._vetoes.look(volumes, partial(self.are_confirmed, volumes) if asked_ns is None else lambda: False)
-        seen = await self._look(volumes, volumes, look, need, Layers.DISKS)
-        if asked_ns is not None and not seen.trouble and seen.marks and all(map(_is_unreserved, seen.marks.values())):
-            recent = {lun: said for lun, said in self._confirmed.items() if asked_ns - said.asked_ns < SHARED_NS}
-            self._confirmed = recent | {lease.resource.lun: _Confirmation(asked_ns, lease) for lease in leases}
-        return seen
+        mark_read = self._mark_checker.plan_scan(
+            volumes, partial(self.are_confirmed, volumes) if asked_ns is None else lambda: False
+        )
+        result = await self._invalidate_and_read_marks(volumes, volumes, mark_read, need, DeviceLayers.DISKS)
+        if (
+            asked_ns is not None
+            and not result.error
+            and result.marks
+            and all(map(_is_unreserved, result.marks.values()))
+        ):
+            recent = {
+                lun: confirmation
+                for lun, confirmation in self._confirmed.items()
+                if asked_ns - confirmation.asked_ns < SHARED_NS
+            }
+            self._confirmed = recent | {lease.resource.lun: _LunConfirmation(asked_ns, lease) for lease in leases}
+        return result
 
-    async def against_use(self, leases: Collection[Lease], need: Need, below: DisksSeen | None) -> Denied | None:
-        """Make these leases usable, or say why the use cannot begin. ``below``: from :meth:`look_below`."""
+    async def check_use(
+        self, leases: Collection[Lease], need: LeaseNeed, below: GrantCheckResult | None
+    ) -> Denied | None:
+        """Make these leases usable, or return why the use cannot begin.
+
+        ``below``: from :meth:`check_disks_below`.
+        """
         return (
             await self._check_map(need, below.reads if below else GrantReads({}))
             or (None if need.in_use else await self.drop_after_handover(lease.resource for lease in leases))
-            or await self._freshen(leases, need, below)
+            or await self._invalidate_and_verify(leases, need, below)
         )
 
-    async def _check_map(self, need: Need, reads: GrantReads) -> Denied | None:
+    async def _check_map(self, need: LeaseNeed, reads: GrantReads) -> Denied | None:
         """Run the caller's own check, which counts only under the lease."""
-        if need.want.check is None:
+        if need.terms.check is None:
             return None
         request_clock.step(("the map of {}", need.device.dev))
-        return await need.want.check(reads)
+        return await need.terms.check(reads)
 
     async def drop_after_handover(self, resources: Iterable[ResourceId]) -> Denied | None:
-        """Drop the cached blocks of those whose hand-over has ended, because the other node could write under it."""
+        """Drop the cached blocks of the resources whose hand-over has ended.
+
+        The other node could write during the hand-over.
+        """
         due = {r: self._held[r] for r in resources if r in self._held and self._held[r].after_handover}
-        if due and (trouble := await self._freshness.after_handover(due)):
-            return Denied(Standing.UNKNOWN, trouble, remedy="try again")
+        if due and (error := await self._invalidator.invalidate_after_handover(due)):
+            return Denied(LeaseStatus.UNKNOWN, error, remedy="try again")
         for held in due.values():
             held.after_handover = False
         return None
 
-    async def _look(
-        self, granted: set[ResourceId], stale: set[ResourceId], look: Look, need: Need, layers: Layers
-    ) -> DisksSeen:
+    async def _invalidate_and_read_marks(
+        self,
+        granted: set[ResourceId],
+        stale: set[ResourceId],
+        mark_read: MarkScan,
+        need: LeaseNeed,
+        layers: DeviceLayers,
+    ) -> GrantCheckResult:
         """Drop the cached blocks of these layers, and then read their marks."""
-        asked = [x for x, paths in zip(look.questions, look.media, strict=True) if layer_of(paths[0]) in layers]
+        asked = [
+            x for x, paths in zip(mark_read.questions, mark_read.media, strict=True) if layer_of(paths[0]) in layers
+        ]
         luns, answers = {r.lun for r in stale}, list[Any]()
         request_clock.step(("the marks of {}", need.device.dev))
         for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
             more = asked if number == len(luns) else ()
-            ours = Unbroken(self._held)
-            trouble, answers = await self._freshness.renew(lun, granted, ours, more, look.starts, layers)
-            if trouble:
-                return DisksSeen(trouble)
+            ours = UnbrokenLeases(self._held)
+            error, answers = await self._invalidator.invalidate(lun, granted, ours, more, mark_read.starts, layers)
+            if error:
+                return GrantCheckResult(error)
         marks = {each.about: answer for each, answer in zip(asked, answers, strict=False)}
-        return DisksSeen("", marks, look.read_s, GrantReads(dict(look.starts)))
+        return GrantCheckResult("", marks, mark_read.read_s, GrantReads(dict(mark_read.starts)))
 
-    async def _freshen(self, disks: Collection[Lease], need: Need, below: DisksSeen | None) -> Denied | None:
-        """Drop cached blocks, and then look at the marks. The last writer may have been another node.
+    async def _invalidate_and_verify(
+        self, disks: Collection[Lease], need: LeaseNeed, below: GrantCheckResult | None
+    ) -> Denied | None:
+        """Drop cached blocks, and then check the marks. The last writer may have been another node.
 
         A use that has begun passes no check, so it must be seen again instead.
         """
         tokens = {lease.resource: lease.token for lease in disks}
         granted = set(tokens)
-        want, others = need.want, self._ledger.others
-        in_use = need.in_use or want.handover is not None
-        self._vetoes.granted([r for r in granted if others.meet(r)], others.on)
+        terms, others = need.terms, self._ledger.others
+        in_use = need.in_use or terms.handover is not None
+        self._mark_checker.on_grant([r for r in granted if others.overlaps(r)], others.on_lun)
         for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):
             make_usable(self._ledger, resource, NoBlocks())
         stale = {r for r in granted if self._held[r].stale}
         # what is in use here already has marks of our own, and a refusal would prevent nothing
-        looks = stale and not in_use and not want.raw
-        look = self._vetoes.look(stale if looks else ())
-        layers, below = Layers.VOLUMES if below else Layers.ALL, below or DisksSeen()
-        seen = below if below.trouble else await self._look(granted, stale, look, need, layers)
-        if trouble := seen.trouble:
-            then = f"run {trouble.update}" if isinstance(trouble, Misplaced) else "try again"
-            return Denied(Standing.UNKNOWN, str(trouble), remedy=f"end what has the device open, then {then}")
-        look.read_s.update(below.read_s)
-        marks = {**below.marks, **seen.marks}
-        answers = [marks[x.about] for x in look.questions] if all(x.about in marks for x in look.questions) else []
-        shared, joined = want.mode is Mode.CW, all(self._ledger.reservations.writes(r.lun) for r in stale)
-        against = partial(self._vetoes.against, shared=shared, joined=joined, asker=want.asker, beside_own=True)
-        denied = await against(stale, look, answers) if looks else None
-        denied = await self._vetoes.cleans.confirm([self._held[r].lease for r in stale if r in self._held]) or denied
+        reads_marks = stale and not in_use and not terms.raw
+        mark_read = self._mark_checker.plan_scan(stale if reads_marks else ())
+        layers, below = DeviceLayers.VOLUMES if below else DeviceLayers.ALL, below or GrantCheckResult()
+        result = (
+            below if below.error else await self._invalidate_and_read_marks(granted, stale, mark_read, need, layers)
+        )
+        if error := result.error:
+            then = f"run {error.update}" if isinstance(error, Misplaced) else "try again"
+            return Denied(LeaseStatus.UNKNOWN, str(error), remedy=f"end what has the device open, then {then}")
+        mark_read.read_s.update(below.read_s)
+        marks = {**below.marks, **result.marks}
+        answers = (
+            [marks[x.about] for x in mark_read.questions] if all(x.about in marks for x in mark_read.questions) else []
+        )
+        shared, joined = terms.mode is Mode.CW, all(self._ledger.reservations.is_writer(r.lun) for r in stale)
+        check_marks = partial(
+            self._mark_checker.check, shared=shared, joined=joined, caller=terms.asker, beside_own=True
+        )
+        denied = await check_marks(stale, mark_read, answers) if reads_marks else None
+        denied = (
+            await self._mark_checker.clean_releases.confirm([self._held[r].lease for r in stale if r in self._held])
+            or denied
+        )
         if denied:
             return denied
         if need.in_use:
-            writer = await self._scans.writer_now(need.device.dev) if stale else InUse(None)
+            writer = await self._scans.recheck_write_use(need.device.dev) if stale else InUse(None)
             for resource in stale:
-                make_usable(self._ledger, resource, replace(writer, has_turn=True))
+                make_usable(self._ledger, resource, replace(writer, has_lock=True))
             return None
         usable = [make_usable(self._ledger, resource, Checked(tokens[resource])) for resource in stale]
         return None if all(usable) else _CHANGED
 
 
 def _is_unreserved(answer: Any) -> bool:
-    """Tell whether a disk has answered, and with no mark of a reservation."""
+    """Return True if a disk has answered, and bears no mark of a reservation."""
     return not isinstance(answer, Exception) and all(mark.layer != reservation.LAYER for mark in answer[1])

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The terms of an open by LVM that takes whole disks, for the tables that its start will load next."""
+"""Lease terms for an open by LVM that takes whole disks for the tables that its start loads next."""
 
 from __future__ import annotations
 
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 
 
-class ForTables(Want):
-    """The store records the lease as that of a table, because the next daemon has only that to go by.
+class TableLeaseTerms(LeaseTerms):
+    """Terms that make the store record a lease as that of a device-mapper table.
 
-    Until a table is loaded, it covers no volume here: nobody has compared their maps with the group.
+    The next daemon has only that record to go by. Until a table is loaded, the lease covers no volume here, because
+    their maps have not been compared with the group.
     """

@@ -18,6 +18,6 @@ def other_members(devices: Devices, root: Path, resources: Collection[ResourceId
     pools = (members for members in devices.table.pools.zfs_disks if not inside.isdisjoint(members))
     together = inside.union(btrfs_siblings(root, list(inside)), *pools)
     found = {
-        r for dev in together & known.keys() for r in known[dev].device.resources if not any(map(r.meets, resources))
+        r for dev in together & known.keys() for r in known[dev].device.resources if not any(map(r.overlaps, resources))
     }
-    return {r for r in found if any(known[x.dev].guarding.guarded for x in catalogue.exactly(r)[:1])}
+    return {r for r in found if any(known[x.dev].guarding.guarded for x in catalogue.with_resource(r)[:1])}

@@ -20,12 +20,12 @@ from dataclasses import replace
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.devices.guard.grips import Hold
+from enforcer.daemon.devices.guard.grips import GuardLeaseState
 from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.disk_content import has_claim_of_boot
-from enforcer.model.disks.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, too_old_version, uses_in
-from enforcer.model.disks.resource import Mode, ResourceId, Resources
+from enforcer.model.disks.disk_facts import MOVED, UnleasedUse, has_boot_claims, too_old_version, uses_in
+from enforcer.model.disks.resource import Mode, ResourceId, ResourceSet
 from enforcer.model.lease import (
     SELF_FENCING,
     UNREADABLE,
@@ -33,32 +33,32 @@ from enforcer.model.lease import (
     HeldLease,
     Holder,
     Lease,
+    LeaseStatus,
     Liveness,
     NodeRecord,
-    Standing,
 )
-from enforcer.model.moves import CURRENT_S, to_follow
+from enforcer.model.moves import VIEW_VALID_S, remedy_to_follow
 from enforcer.model.request_clock import during
-from enforcer.model.reservations.roster import Boot, Role, boot_of
+from enforcer.model.reservations.roster import Boot, RosterRole, boot_of
 from enforcer.model.steps import STORE
 from enforcer.model.versions import UPGRADE_FIRST
 from enforcer.storage.identity.names import is_node_only
 from enforcer.stores.claims import fence_command
-from enforcer.stores.interface import FindsUses, LeaseStore
+from enforcer.stores.interface import FindsUnleasedUses, LeaseStore
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 
 
-class _UnknownUses(EnforcerError):
+class _UnknownUsesError(EnforcerError):
     """A node's uses cannot be read."""
 
 
-class _Moved(EnforcerError):
+class _PeerMovedError(EnforcerError):
     """A node leases the disk in another store."""
 
 
-class _Use(NamedTuple):
+class _PeerUse(NamedTuple):
     holder: Holder
     live: bool
     resource: ResourceId
@@ -71,29 +71,35 @@ class _Use(NamedTuple):
 
 
 class PeerUses:
-    """All methods run on the daemon's loop. A store that does not answer gives a refusal."""
+    """Tracks the disks that other nodes use without a lease.
+
+    All methods run on the daemon's loop. If the store does not answer, the result is a refusal.
+    """
 
     def __init__(self, store: LeaseStore, me: Holder, other_nodes: OtherNodes) -> None:
         self._store = store
         self._me = me
         self._other_nodes = other_nodes
-        self._search = store if isinstance(store, FindsUses) else None
+        self._search = store if isinstance(store, FindsUnleasedUses) else None
         self._records: Sequence[NodeRecord] = ()
         self._parsed: dict[int, frozenset[UnleasedUse]] = {}  # by the id of the entries in ``_records``
-        self._by_lun: dict[str, list[_Use]] = {}
+        self._by_lun: dict[str, list[_PeerUse]] = {}
         self._listed = frozenset[str]()  # by this node, in the same look
         self._moved: dict[str, str] = {}  # LUN -> a node that has moved
         self._too_old: dict[int, str] = {}  # their versions, by the id of the entries in ``_records``
         self._asked_ns = -math.inf
         self._all_known = True
-        self._self_fenced = set[_Use]()  # of silent nodes, which had leased them and could not say so any more
+        self._self_fenced = set[_PeerUse]()  # of silent nodes, which had leased them and could not say so any more
 
-    def learn(self, records: Sequence[NodeRecord], asked_ns: int) -> None:
-        """Take note of the records of all nodes. ``asked_ns``: the boot clock before they were asked for."""
+    def update(self, records: Sequence[NodeRecord], asked_ns: int) -> None:
+        """Update the uses from the records of all nodes.
+
+        ``asked_ns``: the boot clock before the records were requested.
+        """
         self._asked_ns = asked_ns
         if records is not self._records or not self._all_known:
             self._all_known = not any(x.luns_unknown for x in records)
-        records = self._with_last_told(records)
+        records = self._with_last_readable(records)
         if records == self._records:
             return
         known = self._parsed
@@ -104,38 +110,41 @@ class PeerUses:
             if (version := self._too_old.get(id(x.luns)) if id(x.luns) in known else too_old_version(x.luns))
         }
         self._records = records
-        self._moved = self._moved_in(x for x in records if self._moved or id(x.luns) not in known)
+        self._moved = self._moved_luns(x for x in records if self._moved or id(x.luns) not in known)
         self._listed = frozenset[str]().union(*[x.luns for x in records if x.holder == self._me])
         self._by_lun = {}
         for use in self._uses_of(records):
             self._by_lun.setdefault(use.resource.lun, []).append(use)
         self._self_fenced = {use for use in self._self_fenced if use in self._by_lun.get(use.resource.lun, ())}
 
-    def _with_last_told(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
+    def _with_last_readable(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
         """Replace each unreadable record by the last one of its boot."""
         if records is self._records or not [x for x in records if x.luns_unknown]:
             return records
-        told = [x for x in self._records if x.policy_digest]
-        last = {(x.holder.node, boot): x for x in told for boot in (x.holder.boot_id, UNREADABLE)}
+        published = [x for x in self._records if x.policy_digest]
+        last = {(x.holder.node, boot): x for x in published for boot in (x.holder.boot_id, UNREADABLE)}
         return [replace(last.get(boot_of(x.holder), x), live=x.live) if x.luns_unknown else x for x in records]
 
     def _check_all_known(self, records: Sequence[NodeRecord]) -> None:
-        """Raises _UnknownUses for a node that may use any disk. No fencing covers it, because its boot is not known."""
+        """Raise _UnknownUsesError for a node that may use any disk.
+
+        No fencing covers it, because its boot is not known.
+        """
         for node in (x.holder.node for x in records if x.luns_unknown and x.holder.node != self._me.node):
             hint = f"restart enforcerd on {node}; if that node is off: enforcer node retire {quote(node)}"
-            raise _UnknownUses(f"the record of {node} in the lease store cannot be read", hint=hint)
+            raise _UnknownUsesError(f"the record of {node} in the lease store cannot be read", hint=hint)
 
-    def _moved_in(self, records: Iterable[NodeRecord]) -> dict[str, str]:
+    def _moved_luns(self, records: Iterable[NodeRecord]) -> dict[str, str]:
         own = {self._me.boot_id, *(self._me.after or ())}
         others = (x for x in records if x.holder.node != self._me.node and x.holder.boot_id not in own)
         return {lun: x.holder.node for x in others if MOVED in x.luns for lun in x.luns}
 
-    def _listed_by_old(self, records: Iterable[NodeRecord], wanted: Collection[ResourceId]) -> list[_Use]:
+    def _listed_by_old(self, records: Iterable[NodeRecord], wanted: Collection[ResourceId]) -> list[_PeerUse]:
         """List the wanted LUNs that live nodes from before 0.6.0 see, as their uses."""
         own = {self._me.boot_id, *(self._me.after or ())}
         luns = {r.lun for r in wanted if not is_node_only(r.lun)}
         return [
-            _Use(x.holder, True, ResourceId(lun), False, version)
+            _PeerUse(x.holder, True, ResourceId(lun), False, version)
             for x in records
             if x.live and x.holder.node != self._me.node and x.holder.boot_id not in own
             if (version := too_old_version(x.luns))
@@ -147,12 +156,15 @@ class PeerUses:
         old = (x for x in self._records if id(x.luns) in self._too_old)
         return bool(self._too_old and self._listed_by_old(old, wanted))
 
-    def _uses_of(self, records: Sequence[NodeRecord]) -> list[_Use]:
-        """This machine's own records do not count, whichever name they have."""
+    def _uses_of(self, records: Sequence[NodeRecord]) -> list[_PeerUse]:
+        """List the other nodes' uses in these records.
+
+        This machine's own records do not count, whichever name they have.
+        """
         own = {self._me.boot_id, *(self._me.after or ())}
         live = {x.holder.boot_id for x in records if x.live}
         return [
-            _Use(x.holder, x.holder.boot_id in live, *use)
+            _PeerUse(x.holder, x.holder.boot_id in live, *use)
             for x in records
             if x.holder.node != self._me.node and x.holder.boot_id not in own
             for use in (self._parsed[id(x.luns)] if id(x.luns) in self._parsed else uses_in(x.luns))
@@ -164,12 +176,12 @@ class PeerUses:
         A disk may come here only after a fencing, so each claim that ends with one counts too.
         """
         others = (x for x in self._records if x.holder.node != self._me.node)
-        claimants = {x.holder for x in others if has_claim_of_boot(x.luns) or claims_for_the_boot(x.luns)}
+        claimants = {x.holder for x in others if has_claim_of_boot(x.luns) or has_boot_claims(x.luns)}
         return claimants | {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
 
     async def as_leases(self, node: str) -> list[HeldLease]:
         """Describe one node's uses of the LUNs here as leases, for its fencing. Raises StoreUnavailable."""
-        records = [each for each in self._with_last_told(await self._store.nodes()) if each.holder.node == node]
+        records = [each for each in self._with_last_readable(await self._store.nodes()) if each.holder.node == node]
         if len({each.holder.boot_id for each in records}) > 1:
             return []  # nobody knows which machine its agent reaches
         uses = [use for use in self._uses_of(records) if use.resource.lun in self._listed]
@@ -181,115 +193,130 @@ class PeerUses:
         """The records of the last round."""
         return self._records
 
-    async def of_data(
+    async def data_uses(
         self, records: Sequence[NodeRecord], counts: Callable[[ResourceId], bool]
     ) -> list[tuple[Boot, ResourceId]]:
-        """List the uses in these records that may last, without those of systems. Raises StoreUnavailable."""
-        uses = [use for use in self._uses_of(records) if not use.system and counts(use.resource)]
-        return [(boot_of(use.holder), use.resource) for use in await self._lasting(uses)]
+        """List the uses in these records that may still go on, except those of system disks.
 
-    def status(self, held: Iterable[tuple[Lease, Hold]]) -> dict[str, object]:
-        """Name the leases under which this node writes to the system of a running node, as after a repair."""
+        Raises StoreUnavailable.
+        """
+        uses = [use for use in self._uses_of(records) if not use.system and counts(use.resource)]
+        return [(boot_of(use.holder), use.resource) for use in await self._filter_ongoing(uses)]
+
+    def status(self, held: Iterable[tuple[Lease, GuardLeaseState]]) -> dict[str, object]:
+        """Report the leases under which this node writes to a running node's system, as after a repair."""
         found = [
-            {"subject": str(lease.resource), "message": f"IN USE ON TWO NODES: {_sentence(use)}, and it is leased here"}
+            {"subject": str(lease.resource), "message": f"IN USE ON TWO NODES: {_describe(use)}, and it is leased here"}
             for lease, hold in held
             for use in self._by_lun.get(lease.resource.lun, ())
-            if use.system and use.live and hold is Hold.LIVE and lease.mode is not Mode.PR
-            if use.resource.meets(lease.resource)
+            if use.system and use.live and hold is GuardLeaseState.LIVE and lease.mode is not Mode.PR
+            if use.resource.overlaps(lease.resource)
         ]
         return {"system_conflicts": found} if found else {}
 
-    async def against(
-        self, wanted: Collection[ResourceId], mode: Mode, left_s: float, *, granted: bool
-    ) -> Denied | None:
-        """Ask before the grant, so that a known use costs nobody a lease, and again after it."""
-        known = [use for r in wanted for use in self._by_lun.get(r.lun, ()) if use.resource.meets(r)]
+    async def check(self, wanted: Collection[ResourceId], mode: Mode, left_s: float, *, granted: bool) -> Denied | None:
+        """Return a refusal if another node may use these resources without a lease.
+
+        Call it before the grant, so that a known use costs no lease, and again after it.
+        """
+        known = [use for r in wanted for use in self._by_lun.get(r.lun, ()) if use.resource.overlaps(r)]
         has_moved = bool(self._moved) and any(r.lun in self._moved for r in wanted)
         must_read = known or has_moved or self._is_beside_old(wanted)
         if not must_read and ((self._all_known and not granted) or self._is_current(wanted)):
             return None
         try:
             async with asyncio.timeout(left_s):
-                found = await during(STORE, self._read(wanted, mode))
-        except _Moved as error:
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+                found = await during(STORE, self._read_uses(wanted, mode))
+        except _PeerMovedError as error:
+            return Denied(LeaseStatus.UNKNOWN, str(error), remedy=error.hint)
         except (EnforcerError, TimeoutError) as error:
             why = str(error) or "the lease store did not answer"
-            remedy = error.hint if isinstance(error, _UnknownUses) else "enforcer status"
-            return Denied(Standing.UNKNOWN, f"cannot check for uses without a lease: {why}", remedy=remedy)
+            remedy = error.hint if isinstance(error, _UnknownUsesError) else "enforcer status"
+            return Denied(LeaseStatus.UNKNOWN, f"cannot check for uses without a lease: {why}", remedy=remedy)
         return _refusal(found) if found else None
 
     def luns(self) -> Collection[str]:
         """List the LUNs on which the last round has shown a use."""
         return self._by_lun.keys()
 
-    def live_on(self, lun: str) -> str:
-        """Name a use of a LUN by a node that was live in the last round, or return "". It asks nobody."""
-        live = [use for use in self._by_lun.get(lun, ()) if use.live]
-        return _sentence(_foremost(live)) if live else ""
+    def describe_live_use(self, lun: str) -> str:
+        """Describe a use of a LUN by a node that was live in the last round, or return "".
 
-    async def on_lun(self, lun: str, *, anew: bool) -> str:
-        """Name a use that may last on any part of a LUN, or return "". Raises StoreUnavailable.
-
-        Unless it is asked ``anew``, the store is spared if the last round has shown none.
+        It does not read the store.
         """
-        if not anew and lun not in self._by_lun:
+        live = [use for use in self._by_lun.get(lun, ()) if use.live]
+        return _describe(_most_important(live)) if live else ""
+
+    async def describe_use(self, lun: str, *, force_read: bool) -> str:
+        """Describe a use that may still go on in any part of a LUN, or return "".
+
+        Without ``force_read``, the store is not read if the last round has shown no use. Raises StoreUnavailable.
+        """
+        if not force_read and lun not in self._by_lun:
             return ""
-        told = self._uses_of(self._with_last_told(await during(STORE, self._store.nodes())))
-        found = await during(STORE, self._lasting([use for use in told if use.resource.lun == lun]))
-        return _sentence(_foremost(found)) if found else ""
+        published = self._uses_of(self._with_last_readable(await during(STORE, self._store.nodes())))
+        found = await during(STORE, self._filter_ongoing([use for use in published if use.resource.lun == lun]))
+        return _describe(_most_important(found)) if found else ""
 
     def _is_current(self, wanted: Collection[ResourceId]) -> bool:
-        current = self._search is None and boot_ns() - self._asked_ns < CURRENT_S * SECOND_NS
+        current = self._search is None and boot_ns() - self._asked_ns < VIEW_VALID_S * SECOND_NS
         current &= self._all_known
         unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
         return not unknown or self._other_nodes.alone
 
-    async def _read(self, wanted: Collection[ResourceId], mode: Mode) -> list[_Use]:
-        """Find the uses that may still last. The stack of a cluster filesystem keeps its own nodes apart."""
+    async def _read_uses(self, wanted: Collection[ResourceId], mode: Mode) -> list[_PeerUse]:
+        """Read the uses that may still go on.
+
+        The stack of a cluster filesystem keeps its own nodes apart.
+        """
         search = None if self._is_beside_old(wanted) else self._search
         if search is not None and not await search.has_unleased_uses({r.lun for r in wanted}):
             return []
-        meets = Resources(wanted).meet
-        read = await self._store.nodes()
+        meets = ResourceSet(wanted).overlaps
+        stored = await self._store.nodes()
         if self._search is None:
-            self._check_all_known(read)
-        records = self._with_last_told(read)
-        moved = self._moved_in(records)
+            self._check_all_known(stored)
+        records = self._with_last_readable(stored)
+        moved = self._moved_luns(records)
         for lun in sorted(r.lun for r in wanted if r.lun in moved and not is_node_only(r.lun)):
-            said = f"{moved[lun]} has moved to another lease store, and may use {lun} there"
-            raise _Moved(said, hint=to_follow(moved[lun]))
+            message = f"{moved[lun]} has moved to another lease store, and may use {lun} there"
+            raise _PeerMovedError(message, hint=remedy_to_follow(moved[lun]))
         uses = [use for use in self._uses_of(records) if meets(use.resource) and (use.system or mode is not Mode.CW)]
-        return await self._lasting(uses + self._listed_by_old(records, wanted))
+        return await self._filter_ongoing(uses + self._listed_by_old(records, wanted))
 
-    async def _lasting(self, found: list[_Use]) -> list[_Use]:
+    async def _filter_ongoing(self, found: list[_PeerUse]) -> list[_PeerUse]:
         fenced = await self._store.fences() if found else {}
         found = [use for use in found if boot_of(use.holder) not in fenced and use not in self._self_fenced]
         for lun in {use.resource.lun for use in found}:
             leases = [held.lease for held in await self._store.leases(lun)]
-            evicted = await self._evicted(lun)
+            evicted = await self._evicted_boots(lun)
             over = {
-                x for x in found if x.resource.lun == lun and (boot_of(x.holder) in evicted or self._has(x, leases))
+                x
+                for x in found
+                if x.resource.lun == lun and (boot_of(x.holder) in evicted or self._has_lease(x, leases))
             }
             found = [use for use in found if use not in over]
         return found
 
-    def _has(self, use: _Use, leases: Iterable[Lease]) -> bool:
-        """Tell whether the use has a lease by now. Then that lease decides, and may be taken over."""
+    def _has_lease(self, use: _PeerUse, leases: Iterable[Lease]) -> bool:
+        """Return True if the use has a lease by now.
+
+        Then that lease decides, and may be taken over.
+        """
         for lease in () if use.old_version else leases:
-            is_its = boot_of(lease.holder) == boot_of(use.holder) and lease.resource in use.resource.wholes()
+            is_its = boot_of(lease.holder) == boot_of(use.holder) and lease.resource in use.resource.with_ancestors()
             if is_its and lease.mode is not Mode.PR:
                 if not use.live and lease.guarantee in SELF_FENCING:
                     self._self_fenced.add(use)
                 return True
         return False
 
-    async def _evicted(self, lun: str) -> set[tuple[str, str]]:
-        members = (await self._store.rosters().all()).get(lun, ()) if isinstance(self._store, HasRosters) else ()
-        return {member.boot for member in members if member.role is Role.EVICTED}
+    async def _evicted_boots(self, lun: str) -> set[tuple[str, str]]:
+        members = (await self._store.rosters().read_all()).get(lun, ()) if isinstance(self._store, HasRosters) else ()
+        return {member.boot for member in members if member.role is RosterRole.EVICTED}
 
 
-def _sentence(use: _Use) -> str:
+def _describe(use: _PeerUse) -> str:
     if use.old_version:
         return f"{use.holder.node} sees {use.resource} and runs version {use.old_version}, which is too old"
     if use.system:
@@ -297,14 +324,14 @@ def _sentence(use: _Use) -> str:
     return f"{use.holder.node} uses {use.resource} without a lease"
 
 
-def _foremost(found: Sequence[_Use]) -> _Use:
+def _most_important(found: Sequence[_PeerUse]) -> _PeerUse:
     return min(found, key=lambda use: (not use.live, not use.system, use.holder.node, use.resource))
 
 
-def _refusal(found: Sequence[_Use]) -> Denied:
-    use = _foremost(found)
+def _refusal(found: Sequence[_PeerUse]) -> Denied:
+    use = _most_important(found)
     node = use.holder.node
-    reason = _sentence(use)
+    reason = _describe(use)
     remedy = f"make sure that {node} is off, then: {fence_command(use.holder)}"
     if not use.live:
         reason += f"; {node} is gone but may still write"
@@ -316,7 +343,7 @@ def _refusal(found: Sequence[_Use]) -> Denied:
     else:
         remedy = f"end its use on {node}; if that has ended, restart enforcerd there"
     return Denied(
-        Standing.ELSEWHERE,
+        LeaseStatus.ELSEWHERE,
         reason,
         remedy=remedy,
         users=tuple(each.as_lease() for each in found),

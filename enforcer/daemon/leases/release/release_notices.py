@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells the other nodes which leases this node is letting go, so that their callers wait instead of being refused.
+"""Announce the leases that this node is about to release, so that callers elsewhere wait for them.
 
-A lease outlives its use: by the grace after a close, or by a slow release. Most releases are over before anything is
-told. For the others, this node writes a *note*, which is a wish that lists them. A note frees nothing. If it is wrong
-or lost, a caller only waits in vain, or is refused.
+Otherwise those callers would be refused. A lease outlives its use: by the grace after a close, or by a slow release.
+Most releases are over before anything is published. For the others, this node writes a *note*, which is a wish that
+lists them. A note frees nothing. If it is wrong or lost, a caller only times out, or is refused.
 
 A program may open and close its disk all the time. So each end of a use gives the lease another entry, and a caller
 that sees its entry change knows that the disk is in use.
@@ -19,7 +19,7 @@ import zlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.lease_client import LeaseClient
@@ -37,34 +37,35 @@ from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 _LEAVING = "leaving"  # begins the name of a note, and of each fact that lists leases
-_LOOK_S = 0.2
-_LOOK_AT_ONE_S = 0.001  # so a thousand leases are looked at once a second
+_CHECK_S = 0.2
+_CHECK_ONE_S = 0.001  # so a thousand leases are looked at once a second
 _POLL_S = 0.5  # with _LOOK_S, this must fit into the moment that a caller gives the holder
 _POLL_ONE_S = 0.005  # so more than a hundred older uses cost no more CPU
-_MOST_NS = 15_000_000_000  # a lease that outlives its use for longer is stuck, or mdadm is still at work
+_MAX_WATCH_NS = 15_000_000_000  # a lease that outlives its use for longer is stuck, or mdadm is still at work
 _END_S = 1.0  # for the last notes, when the daemon ends
-_PROMPTLY = 3  # so often a lease is listed at once. After that it must be quiet first, or its notes would never end
+# So often a lease is listed at once. After that it must be quiet first, or its notes would never end.
+_MAX_PROMPT_LISTINGS = 3
 _QUIET_NS = 700_000_000
-_IN_A_FACT = 21  # entries; a store keeps 16 facts of 256 characters
-_IN_A_NOTE = 10 * _IN_A_FACT
-_ENDS = (EventKind.USE_END, EventKind.SB_GONE, EventKind.UMOUNT)
+_ENTRIES_PER_FACT = 21  # entries; a store keeps 16 facts of 256 characters
+_ENTRIES_PER_NOTE = 10 * _ENTRIES_PER_FACT
+_END_EVENTS = (EventKind.USE_END, EventKind.SB_GONE, EventKind.UMOUNT)
 
 
-def _mark(lease: Lease) -> str:
-    """Name a lease in eight characters. With the token, a mark cannot outlive its lease."""
+def _lease_tag(lease: Lease) -> str:
+    """Name a lease in eight characters. The tag includes the token, so it cannot outlive its lease."""
     return f"{zlib.crc32(ascii((lease.token, str(lease.resource))).encode()):08x}"
 
 
 def entry_in_notes(lease: Lease, wishes: Iterable[Lease]) -> str:
-    """Find the newest entry by which its holder says that it is letting this lease go; "" if there is none."""
+    """Find the newest entry by which its holder announces the release of this lease, or ""."""
     notes = sorted((wish for wish in wishes if wish.holder.node == lease.holder.node), key=lambda wish: -wish.token)
     facts = (fact for note in notes for name, fact in note.facts.items() if name.startswith(_LEAVING))
-    mark = _mark(lease)
-    return next((entry for fact in facts for entry in fact.split() if entry.startswith(mark)), "")
+    tag = _lease_tag(lease)
+    return next((entry for fact in facts for entry in fact.split() if entry.startswith(tag)), "")
 
 
-async def is_let_go(client: LeaseClient, denied: Denied) -> bool:
-    """Say whether a note of a live node lists each lease that is in the way. False if the store does not answer."""
+async def is_being_released(client: LeaseClient, denied: Denied) -> bool:
+    """Return True if a note of a live node lists each blocking lease. False if the store does not answer."""
     try:
         wishes = client.wishes_of_others(await client.store.leases(WISHES))
     except EnforcerError:
@@ -73,7 +74,7 @@ async def is_let_go(client: LeaseClient, denied: Denied) -> bool:
 
 
 @dataclass(slots=True)
-class _Ended:
+class _EndedUse:
     """A lease of which a use has just ended."""
 
     at_ns: int = 0  # boot clock
@@ -81,7 +82,7 @@ class _Ended:
     entry: str = ""  # since the last use
 
 
-class LettingGo:
+class ReleaseNotices:
     """Keeps this node's notes. It sleeps until a use ends."""
 
     def __init__(self, devices: Devices, leases: Leases, wishes: Wishes) -> None:
@@ -89,51 +90,57 @@ class LettingGo:
         self._leases = leases
         self._wishes = wishes
         self._wake = asyncio.Event()
-        self._ended: dict[ResourceId, _Ended] = {}
+        self._ended: dict[ResourceId, _EndedUse] = {}
         self._notes: dict[str, dict[str, ResourceId]] = {}  # by name, and by entry
         self._numbers = itertools.count(boot_ns())  # an earlier daemon may have left a note
 
-    def hear(self, event: KernelEvent) -> None:
-        """Watch the leases of a device whose use ends. Of a mount from before the gate, only the umount tells."""
-        if event.kind in _ENDS:
-            self._use_ended(event.dev)
+    def on_event(self, event: KernelEvent) -> None:
+        """Watch the leases of a device whose use ends.
+
+        For a mount from before the gate, only the umount shows that.
+        """
+        if event.kind in _END_EVENTS:
+            self._on_use_ended(event.dev)
 
     async def watch_older_uses(self) -> None:
-        """Poll the guarded devices whose use is older than the gate, because no event tells of their last close."""
+        """Poll the guarded devices whose use is older than the gate, because their last close has no event."""
         uses = self._devices.uses
         closed = set[DevNum]()
         while True:
-            known = filter(None, map(self._devices.known.get, uses.all_noted()))
+            known = filter(None, map(self._devices.known.get, uses.with_older_uses()))
             older = [each.device.dev for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
             await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
             before = closed
-            closed = {dev async for dev in in_portions(older) if uses.older.is_closed(dev)}
+            closed = {dev async for dev in in_batches(older) if uses.older.is_closed(dev)}
             for dev in closed - before:
-                self._use_ended(dev, again=False)
+                self._on_use_ended(dev, again=False)
 
-    def _use_ended(self, dev: DevNum, *, again: bool = True) -> None:
-        """Without ``again``, a lease that a note lists keeps its entry: an event has told of the same end."""
+    def _on_use_ended(self, dev: DevNum, *, again: bool = True) -> None:
+        """Start watching the leases of a device whose use has ended.
+
+        Without ``again``, a lease that a note lists keeps its entry: an event has reported the same end.
+        """
         known = self._devices.known.get(dev)
         if known is None or self._devices.other_nodes.alone:
             return
-        for held in filter(None, (self._leases.of(r) for own in known.device.resources for r in own.wholes())):
+        for held in filter(None, (self._leases.get(r) for own in known.device.resources for r in own.with_ancestors())):
             lease = held.lease
             # Callers wait for an LVM command anyway. A kubelet tries again, and its cluster has one object for wishes.
             if not (is_change(lease.resource) or lease.facts.get(POD) or lease.facts.get(CLAIM)):
                 for resource in (lease.resource, *(pool.resource for pool in pools_in(lease.facts))):
-                    before = self._ended.get(resource, _Ended())
+                    before = self._ended.get(resource, _EndedUse())
                     if again or not before.entry:
-                        self._ended[resource] = _Ended(boot_ns(), before.listed)
+                        self._ended[resource] = _EndedUse(boot_ns(), before.listed)
                 self._wake.set()
 
     async def run(self) -> None:
-        """Run until it is cancelled."""
+        """Publish notes until it is cancelled."""
         try:
             while True:
                 await self._wake.wait()
-                await asyncio.sleep(max(_LOOK_S, _LOOK_AT_ONE_S * len(self._ended)))
+                await asyncio.sleep(max(_CHECK_S, _CHECK_ONE_S * len(self._ended)))
                 try:
-                    await self._tell(await self._leaving())
+                    await self._publish(await self._find_unused())
                 except (EnforcerError, OSError) as error:
                     log.info("cannot notify other nodes of upcoming releases: %s", error)
                 if not self._ended and not self._notes:
@@ -141,60 +148,63 @@ class LettingGo:
         finally:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_END_S):
-                    await self._end(list(self._notes))
+                    await self._withdraw(list(self._notes))
 
-    async def _leaving(self) -> dict[str, ResourceId]:
+    async def _find_unused(self) -> dict[str, ResourceId]:
         """Find the watched leases that nothing uses, by their entries. Stop watching those that need it no more."""
         found = {}
-        async for resource in in_portions(list(self._ended)):
-            held = self._leases.of(resource)
+        async for resource in in_batches(list(self._ended)):
+            held = self._leases.get(resource)
             ended = self._ended[resource]
             quiet_ns = boot_ns() - ended.at_ns
-            if held is None or quiet_ns > _MOST_NS:
+            if held is None or quiet_ns > _MAX_WATCH_NS:
                 del self._ended[resource]
-            elif self._is_unused(resource) and (ended.entry or ended.listed < _PROMPTLY or quiet_ns > _QUIET_NS):
+            elif self._is_unused(resource) and (
+                ended.entry or ended.listed < _MAX_PROMPT_LISTINGS or quiet_ns > _QUIET_NS
+            ):
                 if not ended.listed:
-                    held.looked_ns = 0  # the pause between looks for an older use would outlast a mount of btrfs
+                    held.scanned_ns = 0  # the pause between looks for an older use would outlast a mount of btrfs
                 ended.listed += not ended.entry
-                ended.entry = f"{_mark(held.lease)}.{ended.listed % 256:02x}"
+                ended.entry = f"{_lease_tag(held.lease)}.{ended.listed % 256:02x}"
                 found[ended.entry] = resource
         return found
 
     def _is_unused(self, resource: ResourceId) -> bool:
         if is_pool(resource.lun):
             return all(map(self._is_unused, self._leases.members_of_lease(resource)))
-        held = self._leases.of(resource)
+        held = self._leases.get(resource)
         if held and held.mapped is False and min(held.permits, default=0) < 0:
             return False  # a process keeps it for the tables of a start: see Request.permit_number
-        devices = self._devices.entries.counted_for(resource)
+        devices = self._devices.entries.devices_keeping(resource)
         if any(map(self._leases.uses.seems_used, devices)):
             return False
-        return not (held and held.uncounted and any(map(self._devices.uses.older.is_open_for_itself, devices)))
+        return not (held and held.uncounted and any(map(self._devices.uses.older.is_open_directly, devices)))
 
-    async def _tell(self, leaving: dict[str, ResourceId]) -> None:
+    async def _publish(self, leaving: dict[str, ResourceId]) -> None:
         """Write the new notes before the old ones go, so that a lease in both is listed all the time."""
         outdated = [name for name, entries in self._notes.items() if self._is_outdated(entries, leaving)]
-        told = {entry for name, entries in self._notes.items() if name not in outdated for entry in entries}
-        new = sorted(leaving.keys() - told)
-        self._leases.releases.look_soon(leaving[entry] for entry in new)  # an older use has ended without an event
-        for first in range(0, len(new), _IN_A_NOTE):
-            entries = {entry: leaving[entry] for entry in new[first : first + _IN_A_NOTE]}
+        published = {entry for name, entries in self._notes.items() if name not in outdated for entry in entries}
+        new = sorted(leaving.keys() - published)
+        self._leases.releases.schedule_check(leaving[entry] for entry in new)  # an older use has ended without an event
+        for first in range(0, len(new), _ENTRIES_PER_NOTE):
+            entries = {entry: leaving[entry] for entry in new[first : first + _ENTRIES_PER_NOTE]}
             self._notes[f"{_LEAVING}-{next(self._numbers)}"] = entries
         for name in [name for name in self._notes if name not in outdated]:
-            await self._wishes.make(name, "", more=_facts(list(self._notes[name])))  # only an unwritten one is sent
-        await self._end(outdated)
+            # Only an unwritten one is sent.
+            await self._wishes.publish(name, "", extra_facts=_facts(list(self._notes[name])))
+        await self._withdraw(outdated)
 
     def _is_outdated(self, entries: dict[str, ResourceId], leaving: Collection[str]) -> bool:
         """True if all leases of a note have gone, or if one of them has been used since."""
-        left = [entry for entry, resource in entries.items() if self._leases.of(resource)]
+        left = [entry for entry, resource in entries.items() if self._leases.get(resource)]
         return not left or not all(entry in leaving for entry in left)
 
-    async def _end(self, names: Iterable[str]) -> None:
+    async def _withdraw(self, names: Iterable[str]) -> None:
         for name in names:
             del self._notes[name]
-            await self._wishes.end(name)
+            await self._wishes.withdraw(name)
 
 
 def _facts(entries: list[str]) -> dict[str, str]:
-    firsts = range(0, len(entries), _IN_A_FACT)
-    return {f"{_LEAVING}{first}": " ".join(entries[first : first + _IN_A_FACT]) for first in firsts}
+    firsts = range(0, len(entries), _ENTRIES_PER_FACT)
+    return {f"{_LEAVING}{first}": " ".join(entries[first : first + _ENTRIES_PER_FACT]) for first in firsts}

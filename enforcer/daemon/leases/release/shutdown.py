@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The last thing that a daemon does: give back what nobody uses any more, and wait for that, but not for ever.
+"""Releases the unused leases when the daemon stops, and waits a limited time for that.
 
-At a shutdown the filesystems were unmounted a moment ago, and whoever comes next to the LUN is another node: a lease
-that stays behind would be stranded, and a planned poweroff would need a person. What is in use is not waited for: a
+At a shutdown the filesystems were unmounted a moment ago, and the next user of the LUN is another node. A lease that
+stays behind would be stranded, and a planned poweroff would need an administrator. Leases in use are not waited for: a
 daemon that is restarted under live mounts must be gone at once.
 """
 
@@ -13,27 +13,27 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.long_waits import patiently
+from enforcer.daemon.devices.long_waits import wait_while
 from enforcer.daemon.leases.leases import Leases
 from enforcer.model.disks.pools import is_pool, pools_in
 from enforcer.model.disks.resource import ResourceId
 
 log = logging.getLogger(__name__)
-END_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grants 30 s
-_MORE_S = 4.0  # after that, for as long as a lease goes within this time
-_MOST_S = 18.0  # a trial and the threads may take 9 s more
+TIMEOUT_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grants 30 s
+_EXTENSION_S = 4.0  # after that, for as long as a lease goes within this time
+_MAX_S = 18.0  # a trial and the threads may take 9 s more
 POLL_S = 0.1
 
 
-async def give_back(
+async def release_at_shutdown(
     leases: Leases,
     devices: Devices,
     find_uses: Callable[[], Awaitable[None]],
     find_pools: Callable[[], Awaitable[None]] | None = None,
 ) -> list[ResourceId]:
-    """What is still held in the end, for one reason or another. Raises nothing.
+    """Release all unused leases, and return the resources that are still held. Raises nothing.
 
-    ``find_uses`` looks at /proc anew, and ``find_pools`` at md and ZFS.
+    ``find_uses`` scans /proc again, and ``find_pools`` scans md and ZFS.
     """
 
     async def release() -> None:
@@ -54,15 +54,15 @@ async def give_back(
     count = len(leases.held())
     end_s = began_s
 
-    def goes_on() -> bool:
+    def keep_waiting() -> bool:
         nonlocal count, end_s
         if len(leases.held()) < count:
             count = len(leases.held())
-            end_s = min(loop.time() + _MORE_S, began_s + _MOST_S)
+            end_s = min(loop.time() + _EXTENSION_S, began_s + _MAX_S)
         return loop.time() < end_s
 
     try:
-        await patiently(release_all(), END_S, goes_on)
+        await wait_while(release_all(), TIMEOUT_S, keep_waiting)
     except TimeoutError:
         names = ", ".join(str(resource) for resource in _unused(leases, devices))
         log.error("not released within %.0f s, and so stranded once this node is off: %s", loop.time() - began_s, names)
@@ -72,15 +72,18 @@ async def give_back(
 
 
 def _unused(leases: Leases, devices: Devices, *, counted: bool = False) -> list[ResourceId]:
-    """Held, and not in use; ``counted``: as the kernel counts, whatever was found in /proc before."""
+    """List the held resources that are not in use.
+
+    ``counted``: go only by the kernel's counts, whatever was found in /proc before.
+    """
     found = []
     held = [lease for lease, _ in leases.held()]
     with_members = {pool.resource for x in held if not is_pool(x.resource.lun) for pool in pools_in(x.facts)}
     for lease in held:
-        if lease.resource in with_members or devices.table.pools.runs_on(lease):
+        if lease.resource in with_members or devices.table.pools.is_for_running_pool(lease):
             continue
-        below = devices.entries.counted_for(lease.resource)
+        below = devices.entries.devices_keeping(lease.resource)
         known = [devices.known[dev].device for dev in below if dev in devices.known]
-        if not any(leases.uses.busy(dev) for dev in below) and (counted or not any(d.in_use for d in known)):
+        if not any(leases.uses.is_busy(dev) for dev in below) and (counted or not any(d.in_use for d in known)):
             found.append(lease.resource)
     return found

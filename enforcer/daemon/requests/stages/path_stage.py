@@ -9,24 +9,24 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.model.intent import Effect, Source, Verdict
-from enforcer.model.request_clock import own_limits
+from enforcer.model.request_clock import own_timeouts
 
 
 class PathStage:
-    """Any other request goes on."""
+    """Registers the new paths of a multipath map on a reserved LUN. Any other request goes on."""
 
     def __init__(self, reservations: Reservations, policy: CurrentPolicy) -> None:
         self._reservations, self._policy = reservations, policy
 
     async def admit(self, request: Request) -> Verdict | None:
-        found, table = request.found, request.found.named
+        found, table = request.resolved, request.resolved.named_table
         if table is None or found.fstype != "multipath" or found.device is None:
             return GO_ON
         paths = (found.device, *found.others)
-        if any(self._reservations.concerns(r.lun) for r in found.device.resources):
+        if any(self._reservations.may_have_key(r.lun) for r in found.device.resources):
             request.unfinished = True  # at the deadline, the kernel must not let the table pass
-            with own_limits():  # multipathd waits for this, and looks after no other path meanwhile
-                reason = await self._reservations.admit(table.dev, paths)
+            with own_timeouts():  # multipathd waits for this, and looks after no other path meanwhile
+                reason = await self._reservations.admit_paths(table.dev, paths)
             if reason:
                 generation = self._policy.now.generation
                 return Verdict(
@@ -34,6 +34,8 @@ class PathStage:
                 )
             request.unfinished = False
         # The next stage permits such a table. Any other needs a lease, and its own join must not wait for it.
-        if self._reservations.wanted and found.carrier and not found.problem:
-            self._reservations.paths.loads.begin(request.entry.tid, request.entry.arg, (path.dev for path in paths))
+        if self._reservations.is_enabled and found.carrier and not found.problem:
+            self._reservations.paths.loads.record_load(
+                request.entry.tid, request.entry.arg, (path.dev for path in paths)
+            )
         return GO_ON

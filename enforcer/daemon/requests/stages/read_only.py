@@ -27,10 +27,10 @@ _OPTIONS: Final = {
     "xfs_io": "-r",
     **dict.fromkeys(_SG3_UTILS, "--readonly"),
 }
-_COMM: Final = 15  # the kernel keeps so many characters of a program's name (TASK_COMM_LEN, include/linux/sched.h)
-_WAYS: Final = {program[:_COMM]: f"{program} {option}" for program, option in _OPTIONS.items()}
+_COMM_LEN: Final = 15  # the kernel keeps so many characters of a program's name (TASK_COMM_LEN, include/linux/sched.h)
+_COMMANDS: Final = {program[:_COMM_LEN]: f"{program} {option}" for program, option in _OPTIONS.items()}
 
 
-def read_only_way(comm: str) -> str:
-    """How to start the program so that it opens the disk for reading alone, or "" if none is known."""
-    return _WAYS.get(comm, "")
+def read_only_command(comm: str) -> str:
+    """Return the command that makes the program open a disk read-only, or "" if none is known."""
+    return _COMMANDS.get(comm, "")

@@ -8,32 +8,32 @@ from __future__ import annotations
 
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.kernel.abi import Op
-from enforcer.kernel.selftest import BY_DAEMON, PHANTOM, PHANTOM_PATH
+from enforcer.kernel.selftest import DAEMON_ERRNOS, PHANTOM, PHANTOM_PATH
 from enforcer.model.intent import Effect, Source, Verdict
 
 FSTYPE = b"enforcer-probe"  # no filesystem: the benchmark mounts it to time the upcall alone
-ERRNO = BY_DAEMON[Op.SB_MOUNT]
+ERRNO = DAEMON_ERRNOS[Op.SB_MOUNT]
 REASON = "the self-test was refused its scratch device"
 _PHANTOM_PATH = PHANTOM_PATH.encode()
 
 
 def is_self_test(request: Request) -> bool:
-    """True for a request about what does not exist, and what only the short self-test names."""
+    """Return True for a request about a nonexistent device or type that only the short self-test names."""
     entry = request.entry
     return entry.fstype == FSTYPE or entry.dev == PHANTOM or entry.source == _PHANTOM_PATH
 
 
 async def answer(request: Request) -> Verdict | None:
-    """The refusal that the short self-test waits for."""
+    """Return the refusal that the short self-test waits for."""
     if not is_self_test(request):
         return GO_ON
-    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, "the daemon's self-test", final=False)
+    return Verdict(Effect.REFUSE, DAEMON_ERRNOS[request.entry.op], Source.POLICY, "the daemon's self-test", final=False)
 
 
 async def answer_scratch(request: Request) -> Verdict | None:
-    """What ``enforcer selftest`` has asked for its scratch device."""
-    if request.found.scratch is None:
+    """Return the verdict that ``enforcer selftest`` has requested for its scratch device."""
+    if request.resolved.scratch is None:
         return GO_ON
-    if request.found.scratch is Effect.PERMIT:
+    if request.resolved.scratch is Effect.PERMIT:
         return Verdict(Effect.PERMIT, 0, Source.POLICY, "the self-test mounts its scratch device", final=False)
-    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, REASON, self_test=True)
+    return Verdict(Effect.REFUSE, DAEMON_ERRNOS[request.entry.op], Source.POLICY, REASON, self_test=True)

@@ -14,11 +14,11 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from enforcer.cluster.view import Tool
+from enforcer.cluster.view import StorageTool
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages.agreement import POLL_S, soon_ns
-from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.requests.stages.agreement import POLL_S, last_try_ns
+from enforcer.daemon.requests.stages.consent import ManagerStage
 from enforcer.daemon.requests.tools import tool_of
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.intent import Source, Verdict
@@ -29,33 +29,33 @@ _UNLOCKS = frozenset({"open", "luksOpen", "attach", "resize", "refresh"})
 _FORMATS = frozenset({"luksFormat", "reencrypt"})
 
 
-class SharedLuks:
-    """Anything that it does not permit goes on to the exclusive lease."""
+class SharedLuksStage:
+    """Lets a shared LUKS disk be unlocked. All else goes on to the exclusive lease."""
 
-    def __init__(self, maps: PassiveMaps, consent: Consent) -> None:
+    def __init__(self, maps: PassiveMaps, manager: ManagerStage) -> None:
         self._maps = maps
-        self._consent = consent
+        self._manager = manager
 
     async def judge(self, request: Request) -> Verdict | None:
         """Permit cryptsetup's probe and its table without a lease."""
-        entry, found = request.entry, request.found
+        entry, found = request.entry, request.resolved
         if found.device is None or found.others:
             return GO_ON
         if entry.op is Op.FILE_OPEN and AskFlag.EXCLUSIVE in entry.flags:
-            return await self._probe(request)
-        if found.named is None or not self._maps.would_be_shared_luks(found.named, found.device):
+            return await self._permit_probe(request)
+        if found.named_table is None or not self._maps.would_be_shared_luks(found.named_table, found.device):
             return GO_ON
-        while objection := await self._consent.ask(request):
-            if not objection.least_s or request.decision.never_waits or boot_ns() >= soon_ns(request):
+        while objection := await self._manager.ask(request):
+            if not objection.min_wait_s or request.decision.never_waits or boot_ns() >= last_try_ns(request):
                 return objection.verdict
             await asyncio.sleep(POLL_S)
         return replace(request.permit(Source.POLICY, "the mapping needs no lease until it is used"), carrier=True)
 
-    async def _probe(self, request: Request) -> Verdict | None:
-        if tool_of(request) is not Tool.CRYPTSETUP or not self._maps.shares_luks():
+    async def _permit_probe(self, request: Request) -> Verdict | None:
+        if tool_of(request) is not StorageTool.CRYPTSETUP or not self._maps.can_share_luks():
             return GO_ON
-        words = await asyncio.to_thread(qemu.command_line, request.entry.tgid)
-        if _UNLOCKS.isdisjoint(words) or not _FORMATS.isdisjoint(words):
+        argv = await asyncio.to_thread(qemu.command_line, request.entry.tgid)
+        if _UNLOCKS.isdisjoint(argv) or not _FORMATS.isdisjoint(argv):
             return GO_ON
         probe = request.permit(Source.POLICY, "cryptsetup only asks whether this node uses the disk")
         return replace(probe, commands_only=True, final=False)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How this node gets into etcd: the client of [store], logged in where etcd wants that, and what a refusal means.
+"""Authenticated access to etcd: the client for [store], its login, and the meaning of refusals.
 
 **Password and token.** The JSON gateway takes no identity from a client certificate: with authentication enabled in
 etcd it refuses every request that comes with a certificate with a common name (etcd issues 10366, 17025), and a
@@ -7,16 +7,16 @@ certificate without one says only that its holder may connect. So who we are is 
 ``/v3/auth/authenticate`` turns into a token for the ``Authorization`` header. A token ends on a member where nobody
 used it for five minutes (``--auth-token-ttl``), when its member restarts from a snapshot (tokens live in memory), when
 the user's password changes, and one that is a JWT by its date. All of that looks alike: the request is refused before
-it is carried out. We log in once more and send it again, also where a request must not be
-carried out twice. etcd hashes the password slowly (bcrypt, about 0.1 s of a CPU), so a refused login is not tried
-again within a second unless the file has changed.
+it is carried out. We log in once more and send it again, also where a request must not be carried out twice. etcd
+hashes the password slowly (bcrypt, about 0.1 s of a CPU), so a refused login is not tried again within a second unless
+the file has changed.
 
 **Secrets.** The password stands in a file of its own, is read for each login and is forgotten after it. It goes over
 TLS alone (``settings`` sees to that), and neither it nor a token is ever part of a message.
 
 **A refusal is no answer.** Whatever etcd refuses for want of an identity or a permission is StoreUnavailable with what
-to do about it, so that the caller denies and tries again later: permissions come back without a restart of ours.
-An etcd on which authentication is not enabled (yet) is used without a token; so nodes can be prepared first.
+to do about it, so that the caller denies and tries again later: permissions come back without a restart of ours. An
+etcd on which authentication is not enabled (yet) is used without a token; so nodes can be prepared first.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from collections.abc import Mapping
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import BadConfiguration, StoreUnavailable
 
 if TYPE_CHECKING:
@@ -49,38 +49,44 @@ PERMISSION_DENIED, UNAUTHENTICATED = 7, 16  # google.golang.org/grpc/codes
 _NO_USER = "user name is empty"
 _OLD_REVISION = "revision of auth store is old"
 _NOT_ENABLED = "authentication is not enabled"
-_WRONG = "authentication failed"
+_WRONG_PASSWORD = "authentication failed"
 _COMMON_NAME = "CommonName of client"  # embed/serve.go
 _PLAIN = "HTTP request to an HTTPS server"  # Go's net/http
 
 
 class EtcdAccess:
-    """Calls etcd as [store] says. Belongs to one event loop."""
+    """An etcd client that is configured by [store] and logs in.
 
-    def __init__(self, store: Store, node: str = "") -> None:
-        """``node``: who asks, so that the nodes spread over the members. Raises BadConfiguration."""
+    It belongs to one event loop.
+    """
+
+    def __init__(self, store: StoreSettings, node: str = "") -> None:
+        """Create the client. Raises BadConfiguration.
+
+        ``node``: this node's name, by which the nodes spread over the members.
+        """
         self._store = store
         self._client = EtcdClient(store.endpoints, tls=_tls(store), node=node, slow_s=SLOW_S)
         self._token = ""
-        self._open = False  # etcd wants no login
+        self._auth_disabled = False  # etcd wants no login
         self._logging_in = asyncio.Lock()
         self._refused: tuple[object, float, StoreUnavailable] | None = None  # password file, until when, why
 
-    def change(self, store: Store) -> bool:
-        """Go by other endpoints, certificates and user from now on; False if they are the same.
+    def reconfigure(self, store: StoreSettings) -> bool:
+        """Switch to other endpoints, certificates and user. Return False if they are the same.
 
         They must lead to the same etcd cluster: sessions and leases stay where they are. Raises EnforcerError, naming
         the file, if one of them cannot be used; nothing has changed then.
         """
-        if _reached_by(store) == _reached_by(self._store):
+        if _connection_settings(store) == _connection_settings(self._store):
             return False
         tls = _tls(store)
         if tls is not None:
             tls.check()
         if store.username:
             read_password(store.password_file)
-        self._client.change(store.endpoints, tls)
-        self._store, self._token, self._open, self._refused = store, "", False, None
+        self._client.reconfigure(store.endpoints, tls)
+        self._store, self._token, self._auth_disabled, self._refused = store, "", False, None
         return True
 
     async def close(self) -> None:
@@ -88,7 +94,10 @@ class EtcdAccess:
         await self._client.close()
 
     async def call(self, path: str, body: Mapping[str, object], *, budget_s: float, retry: bool = True) -> Json:
-        """As EtcdClient.call, but a refusal for want of identity or permission is StoreUnavailable too."""
+        """Call etcd as ``EtcdClient.call`` does, logging in if necessary.
+
+        A refusal for lack of identity or permission is StoreUnavailable too.
+        """
         clock = asyncio.get_running_loop().time
         end = clock() + budget_s
         renewed = False
@@ -100,21 +109,21 @@ class EtcdAccess:
                 return await self._client.call(path, body, budget_s=left, retry=retry, headers=headers)
             except EtcdRefused as refused:
                 if renewed or not self._store.username or not _wants_login(refused):
-                    raise self._told(refused) from None
+                    raise self._translate_refusal(refused) from None
             renewed = True
-            self._open = False
+            self._auth_disabled = False
             if self._token == token:  # else another call has logged in meanwhile
                 self._token = ""
 
     async def _login(self, end: float) -> str:
-        """The token, "" where etcd wants none. Raises StoreUnavailable."""
-        if self._token or self._open:
+        """Return the token, or "" if etcd needs none. Raises StoreUnavailable."""
+        if self._token or self._auth_disabled:
             return self._token
         clock = asyncio.get_running_loop().time
         left = max(0.0, end - clock())
         try:
             async with asyncio.timeout(left), self._logging_in:
-                if not self._token and not self._open:
+                if not self._token and not self._auth_disabled:
                     self._token = await self._authenticate(max(0.0, end - clock()))
         except TimeoutError:
             raise StoreUnavailable(f"the lease store did not answer: no login within {left:.1f} s") from None
@@ -136,12 +145,12 @@ class EtcdAccess:
         except EtcdRefused as refused:
             if _NOT_ENABLED in str(refused):
                 log.warning("authentication is not enabled in etcd: anybody who reaches it may change leases")
-                self._open = True
+                self._auth_disabled = True
                 return ""
-            told = self._told(refused)
-            if isinstance(told, StoreUnavailable):
-                self._refused = (stamp, clock() + HOLD_OFF_S, told)
-            raise told from None
+            error = self._translate_refusal(refused)
+            if isinstance(error, StoreUnavailable):
+                self._refused = (stamp, clock() + HOLD_OFF_S, error)
+            raise error from None
         token = answer.get("token")
         if (
             not isinstance(token, str)
@@ -153,17 +162,20 @@ class EtcdAccess:
             raise StoreUnavailable("the lease store did not answer: malformed auth.authenticate")
         return token
 
-    def _told(self, refused: EtcdRefused) -> StoreUnavailable | EtcdRefused:
-        """A refusal in our words; itself if it is about the request and not about who sends it."""
+    def _translate_refusal(self, refused: EtcdRefused) -> StoreUnavailable | EtcdRefused:
+        """Turn a refusal of the sender into StoreUnavailable with a remedy.
+
+        A refusal that is about the request itself is returned unchanged.
+        """
         store, text = self._store, str(refused)
         user = f"the user {store.username!r}"
         if refused.code == PERMISSION_DENIED:
-            root = Layout(store.cluster).root
+            root = KeyLayout(store.cluster).root
             return _unusable(
                 f"etcd does not let {user} use the keys below {root}",
                 f"etcdctl role grant-permission ROLE readwrite --prefix {root}",
             )
-        if _WRONG in text:
+        if _WRONG_PASSWORD in text:
             return _unusable(
                 f"etcd rejects the password in {store.password_file} for {user}",
                 f"etcdctl user passwd {quote(store.username)}, or correct {store.password_file}",
@@ -186,7 +198,7 @@ class EtcdAccess:
         return refused
 
 
-def _tls(store: Store) -> Tls | None:
+def _tls(store: StoreSettings) -> Tls | None:
     if not store.ca:
         return None
     try:
@@ -198,12 +210,12 @@ def _tls(store: Store) -> Tls | None:
     return Tls(TlsFiles(store.ca, store.cert, store.key, store.server_name))
 
 
-def _reached_by(store: Store) -> tuple[object, ...]:
+def _connection_settings(store: StoreSettings) -> tuple[object, ...]:
     return store.endpoints, store.ca, store.cert, store.key, store.server_name, store.username, store.password_file
 
 
-def _unusable(what: str, remedy: str) -> StoreUnavailable:
-    return StoreUnavailable(f"the lease store cannot be used: {what}", hint=remedy)
+def _unusable(problem: str, remedy: str) -> StoreUnavailable:
+    return StoreUnavailable(f"the lease store cannot be used: {problem}", hint=remedy)
 
 
 def _wants_login(refused: EtcdRefused) -> bool:
@@ -212,7 +224,9 @@ def _wants_login(refused: EtcdRefused) -> bool:
 
 
 def read_password(path: str) -> tuple[object, str]:
-    """The file's stamp and the password in it: one line. Raises StoreUnavailable, naming the file.
+    """Return the file's stamp and its one-line password.
+
+    Raises StoreUnavailable, naming the file.
 
     A file that others may read holds no secret and is refused, as ssh does with keys.
     """

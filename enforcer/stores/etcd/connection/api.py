@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The few words of etcd's v3 API that we use, typed: transactions, ranges, TTL leases.
+"""Typed calls for the part of etcd's v3 API that we use: transactions, ranges and TTL leases.
 
-Message and field names are those of etcd's ``rpc.proto`` (api/etcdserverpb, 3.4 and later) in their JSON
-mapping. All reads are linearizable: this module cannot ask for a serializable one, because that answers from
-a member that was cut off long ago and shows leases that are over. (A transaction without any operation would be one:
-isTxnSerializable, v3_server.go.)
+Message and field names are those of etcd's ``rpc.proto`` (api/etcdserverpb, 3.4 and later) in their JSON mapping. All
+reads are linearizable: this module cannot ask for a serializable one, because that answers from a member that was cut
+off long ago and shows leases that are over. (A transaction without any operation would be one: isTxnSerializable,
+v3_server.go.)
 
-Revisions never go back within one etcd cluster. If they do, somebody restored a backup or the endpoints
-belong to different clusters; tokens would fall, so that is no answer (StoreUnavailable).
+Revisions never go back within one etcd cluster. If they do, somebody restored a backup or the endpoints belong to
+different clusters; tokens would fall, so that is no answer (StoreUnavailable).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from enforcer.util.replace import replace
 
 GRPC_NOT_FOUND = 5
 GRPC_OUT_OF_RANGE = 11  # here: the revision that was asked for has been compacted
-GROUP = 50  # operations in each of the transactions that make up a large one
-_PLAIN = 100  # so many operations go without that; etcd takes 128
+GROUP_SIZE = 50  # operations in each of the transactions that make up a large one
+_MAX_PLAIN_OPS = 100  # so many operations go without that; etcd takes 128
 _TOO_MANY = "too many operations in txn request"
 
 
@@ -40,7 +40,7 @@ class KeyValue:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """What a range told."""
+    """The answer to one range request."""
 
     pairs: tuple[KeyValue, ...]  # in the order of their keys
     count: int  # of all keys in the range, told or not
@@ -49,7 +49,10 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class TxnAnswer:
-    """``pages`` holds one for each operation that was a read, in order."""
+    """The answer to a transaction.
+
+    ``pages`` holds one page for each operation that was a read, in order.
+    """
 
     succeeded: bool
     revision: int  # grows with every write, deletions and sessions that expire included, and with nothing else
@@ -57,7 +60,7 @@ class TxnAnswer:
 
     @property
     def ranges(self) -> tuple[tuple[KeyValue, ...], ...]:
-        """The pairs alone."""
+        """The key-value pairs of each page."""
         return tuple(page.pairs for page in self.pages)
 
 
@@ -66,7 +69,7 @@ def get(key: str) -> Json:
 
 
 def get_as_of(key: str, revision: int) -> Json:
-    """The key as it stood at that revision, without its value."""
+    """Build a read of the key as it was at that revision, without its value."""
     return {"request_range": {"key": _b64(key), "keys_only": True, "revision": str(revision)}}
 
 
@@ -75,7 +78,9 @@ def get_prefix(prefix: str) -> Json:
 
 
 def get_written(prefix: str, since: int, limit: int, *, after: str = "", revision: int = 0) -> Json:
-    """The first ``limit`` pairs below ``prefix`` that were written after the revision ``since``; all for a limit of 0.
+    """Build a read of the pairs below ``prefix`` that were written after the revision ``since``.
+
+    It returns the first ``limit`` pairs, or all for a limit of 0.
 
     ``after``: only keys behind this one. ``revision``: as everything stood then; 0 for now. The answer counts all keys
     of the range, whenever they were written: etcd filters after it has counted (executeRange, txn/range.go; in 3.4
@@ -89,7 +94,7 @@ def get_written(prefix: str, since: int, limit: int, *, after: str = "", revisio
 
 
 def count(first: str, last: str, revision: int) -> Json:
-    """How many keys there were from ``first`` to ``last`` at that revision."""
+    """Build a count of the keys from ``first`` to ``last`` at that revision."""
     asked = {"key": _b64(first), "range_end": _b64(last + "\0"), "count_only": True, "revision": str(revision)}
     return {"request_range": asked}
 
@@ -107,33 +112,39 @@ def delete_prefix(prefix: str) -> Json:
 
 
 def deleted_keys(ops: Sequence[Json]) -> list[str]:
-    """The keys that these operations delete. Of a range, only the first."""
+    """Return the keys that these operations delete; of a range, only the first."""
     deletions = (_object(op, "request_delete_range") for op in ops if "request_delete_range" in op)
     return [_bytes(each, "key").decode("utf-8", "surrogateescape") for each in deletions]
 
 
 def if_created_at(key: str, revision: int) -> Json:
-    """The key is still the one that was created at this revision; 0 means that there is none."""
+    """Compare that the key was created at this revision; 0 means that it does not exist."""
     return {"key": _b64(key), "target": "CREATE", "result": "EQUAL", "create_revision": str(revision)}
 
 
 def if_modified_at(key: str, revision: int) -> Json:
-    """The key was last written at this revision; 0 means that there is none."""
+    """Compare that the key was last written at this revision; 0 means that it does not exist."""
     return {"key": _b64(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}
 
 
 def if_written_since(key: str, revision: int) -> Json:
-    """The key was last written at this revision or later."""
+    """Compare that the key was last written at this revision or later."""
     return {"key": _b64(key), "target": "MOD", "result": "GREATER", "mod_revision": str(revision - 1)}
 
 
 def if_unwritten_since(prefix: str, revision: int) -> Json:
-    """Nothing was put below ``prefix`` after ``revision``. True of an empty range; deletions go unnoticed."""
+    """Compare that nothing was put below ``prefix`` after ``revision``.
+
+    This is true of an empty range; deletions go unnoticed.
+    """
     return if_range_unwritten_since(prefix, _prefix_end(prefix), revision)
 
 
 def if_range_unwritten_since(first: str, end: str, revision: int) -> Json:
-    """The same for the keys from ``first`` up to, but without, ``end``. An empty ``end`` means one key."""
+    """Compare that nothing was put from ``first`` up to ``end`` after ``revision``.
+
+    ``end`` is excluded. An empty ``end`` means one key.
+    """
     keys = {"key": _b64(first), "range_end": _b64(end)} if end else {"key": _b64(first)}
     return {**keys, "target": "MOD", "result": "LESS", "mod_revision": str(revision + 1)}
 
@@ -142,50 +153,53 @@ def take_last_pages(answer: Json, ops: Sequence[Json]) -> list[Page]:
     """Take the answers to the last reads of a transaction out of its answer. Raises StoreUnavailable."""
     responses = answer.get("responses")
     if not isinstance(responses, list) or len(responses) < len(ops):
-        raise _nonsense("txn.responses")
+        raise _malformed("txn.responses")
     answer["responses"] = responses[: -len(ops)]
-    return [_page(response, op) for response, op in zip(responses[-len(ops) :], ops, strict=True)]
+    return [_parse_page(response, op) for response, op in zip(responses[-len(ops) :], ops, strict=True)]
 
 
 @runtime_checkable
-class KnowsThePast(Protocol):
-    """A client that checks by itself that the store has not gone back in time (``same_cluster.py``)."""
+class DetectsRollback(Protocol):
+    """A client that checks by itself that the store has not gone back in time."""
 
     @property
     def base(self) -> int:
         """The base of the store's epoch."""
 
-    def saw_grant(self, key: str, revision: int) -> None:
+    def record_seen_grant(self, key: str, revision: int) -> None:
         """Note a ``turn/`` record that the store must never lose."""
 
 
 class Etcd:
-    """Typed calls. All raise StoreUnavailable for a missing or malformed answer, EtcdRefused."""
+    """Typed calls to etcd.
+
+    All raise StoreUnavailable for a missing or malformed answer, and may raise EtcdRefused.
+    """
 
     def __init__(self, client: EtcdCaller) -> None:
         self.client = client
         self._highest = 0
         self._cluster_id: object = None
-        self.past = client if isinstance(client, KnowsThePast) else None
+        self.rollback_detector = client if isinstance(client, DetectsRollback) else None
 
     @property
     def base(self) -> int:
         """The number that is added to a revision to make a token. It changes when the store is rebuilt."""
-        return self.past.base if self.past is not None else 0
+        return self.rollback_detector.base if self.rollback_detector is not None else 0
 
     async def read(self, ops: Sequence[Json], *, budget_s: float) -> TxnAnswer:
-        """All ranges at one revision: a transaction that only reads is one linearizable snapshot.
+        """Read all ranges at one revision, as one linearizable snapshot.
 
         If there are more than etcd takes at once, the others are asked for as they stood at the first one's revision.
         """
         end = asyncio.get_running_loop().time() + budget_s
         while True:
-            first = await self._read(ops[:_PLAIN], budget_s)
+            first = await self._read(ops[:_MAX_PLAIN_OPS], budget_s)
             pages = list(first.pages)
             try:
-                for at in range(_PLAIN, len(ops), _PLAIN):
+                for at in range(_MAX_PLAIN_OPS, len(ops), _MAX_PLAIN_OPS):
                     left_s = max(0.0, end - asyncio.get_running_loop().time())
-                    then = [_as_of(op, first.revision) for op in ops[at : at + _PLAIN]]
+                    then = [_as_of(op, first.revision) for op in ops[at : at + _MAX_PLAIN_OPS]]
                     pages += (await self._read(then, left_s)).pages
             except EtcdRefused as refused:
                 if refused.code != GRPC_OUT_OF_RANGE:
@@ -197,11 +211,14 @@ class Etcd:
     async def _read(self, ops: Sequence[Json], budget_s: float) -> TxnAnswer:
         answer = await self._txn([], ops, budget_s=budget_s, retry=True)
         if not answer.succeeded:
-            raise _nonsense("txn")  # it compared nothing
+            raise _malformed("txn")  # it compared nothing
         return answer
 
     async def write(self, compares: Sequence[Json], ops: Sequence[Json], *, budget_s: float) -> TxnAnswer:
-        """Compare and write, all of it or nothing. Sent at most once: after StoreUnavailable it may have happened."""
+        """Compare and write atomically.
+
+        The request is sent at most once: after StoreUnavailable it may have been carried out.
+        """
         try:
             return await self._txn(compares, _grouped(ops), budget_s=budget_s, retry=False)
         except EtcdRefused as refused:
@@ -215,14 +232,19 @@ class Etcd:
         succeeded = answer.get("succeeded", False)
         responses = answer.get("responses", [])
         if not isinstance(succeeded, bool) or not isinstance(responses, list):
-            raise _nonsense("txn")
+            raise _malformed("txn")
         if len(responses) != (len(ops) if succeeded else 0):
-            raise _nonsense("txn.responses")
-        pages = [_page(response, op) for op, response in zip(ops, responses, strict=False) if "request_range" in op]
+            raise _malformed("txn.responses")
+        pages = [
+            _parse_page(response, op) for op, response in zip(ops, responses, strict=False) if "request_range" in op
+        ]
         return TxnAnswer(succeeded, revision, tuple(pages))
 
     def _revision(self, header: Mapping[str, object], floor: int) -> int:
-        """``floor``: the highest revision that was known when the request was sent."""
+        """Return the revision of a header, and check that it has not fallen.
+
+        ``floor``: the highest revision that was known when the request was sent.
+        """
         self._check_cluster(header)
         revision = _int(header, "revision")
         if revision < max(1, floor):
@@ -230,13 +252,13 @@ class Etcd:
                 f"the lease store went back in time (revision {revision} after {floor})",
                 hint="a restored backup; restart enforcerd once settled",
             )
-        if self.past is None:
+        if self.rollback_detector is None:
             self._cluster_id = header.get("cluster_id")
             self._highest = max(self._highest, revision)
         return revision
 
     def _check_cluster(self, header: Mapping[str, object]) -> None:
-        """What another cluster says of our leases, that it knows none, must not be believed."""
+        """Reject an answer of another etcd cluster, which would know none of our leases."""
         if self._cluster_id is not None and header.get("cluster_id") != self._cluster_id:
             raise StoreUnavailable(
                 "the lease store is not the same as before",
@@ -244,32 +266,38 @@ class Etcd:
             )
 
     async def revision(self, key: str, *, budget_s: float) -> int:
-        """The newest revision, by a plain read of any key. A full etcd of 3.4.16 refuses every transaction."""
+        """Return the newest revision, by a plain read of any key.
+
+        A full etcd of 3.4.16 refuses every transaction.
+        """
         answer = await self.client.call("/kv/range", {"key": _b64(key)}, budget_s=budget_s)
         return _int(_object(answer, "header"), "revision")
 
     async def lease_grant(self, ttl_s: int, *, budget_s: float) -> tuple[int, int]:
-        """A new TTL lease: its id and the seconds that etcd really grants (it has a minimum)."""
+        """Create a TTL lease. Return its id and the seconds really granted (etcd has a minimum)."""
         answer = await self.client.call("/lease/grant", {"TTL": str(ttl_s)}, budget_s=budget_s)
         lease, ttl = _int(answer, "ID"), _int(answer, "TTL")
         if lease == 0 or ttl <= 0:
-            raise _nonsense("lease.grant")
+            raise _malformed("lease.grant")
         return lease, ttl
 
     async def lease_keepalive(self, lease: int, *, budget_s: float) -> int:
-        """Renew; the seconds that it now lives. Raises LeaseLost if it is over (etcd then leaves TTL out)."""
+        """Renew a TTL lease, and return the seconds that it now lives.
+
+        Raises LeaseLost if it has expired (etcd then leaves TTL out).
+        """
         answer = await self.client.call("/lease/keepalive", {"ID": str(lease)}, budget_s=budget_s)
         result = _object(answer, "result")
         self._check_cluster(_object(result, "header"))
         if _int(result, "ID") != lease:
-            raise _nonsense("lease.keepalive")
+            raise _malformed("lease.keepalive")
         ttl = _int(result, "TTL")
         if ttl <= 0:
             raise LeaseLost("the node's session in the lease store has expired")
         return ttl
 
     async def lease_granted_ttl(self, lease: int, *, budget_s: float) -> int:
-        """The seconds for which the lease is granted each time, 0 if it is over."""
+        """Return the seconds for which the lease is granted each time; 0 if it has expired."""
         answer = await self.client.call("/lease/timetolive", {"ID": str(lease)}, budget_s=budget_s)
         return _int(answer, "grantedTTL")  # not told of a lease that is over; TTL is 0 in its last second
 
@@ -288,26 +316,28 @@ def _b64(text: str | bytes) -> str:
 
 
 def _prefix_end(prefix: str) -> str:
-    """The first key after all that begin with ``prefix``, which ends in an ASCII character."""
+    """Return the first key after all that begin with ``prefix``, which must end in ASCII."""
     return prefix[:-1] + chr(ord(prefix[-1]) + 1)
 
 
 def _grouped(ops: Sequence[Json]) -> Sequence[Json]:
-    """The same writes in a form of which etcd takes about 1400 at once, with the limit of 128 that it has by default.
+    """Nest the writes so that etcd takes about 1400 at once, despite its default limit of 128.
 
     An operation may itself be a transaction. All of them are carried out with the outer one, at its revision, and etcd
     holds each against its limit less the size of the outer one (checkTxnRequest, v3rpc/key.go, 3.4 to 3.7). The first
     ones stay outside, because etcd 3.4 and 3.5 check a user's permissions only there (checkTxnAuth, apply_auth.go).
     """
-    if len(ops) <= _PLAIN:
+    if len(ops) <= _MAX_PLAIN_OPS:
         return ops
-    groups = [list(ops[at : at + GROUP]) for at in range(GROUP, len(ops), GROUP)]
+    groups = [list(ops[at : at + GROUP_SIZE]) for at in range(GROUP_SIZE, len(ops), GROUP_SIZE)]
     inner: list[Json] = [{"request_txn": {"success": group}} for group in groups]
-    return [*ops[:GROUP], *inner]
+    return [*ops[:GROUP_SIZE], *inner]
 
 
 def _too_large(refused: EtcdRefused, *counts: int) -> EtcdRefused:
-    """etcd has a lower limit than by default, or the set is beyond what ``_grouped`` can do.
+    """Build the error for a transaction with too many operations.
+
+    Either etcd has a lower limit than by default, or the set is beyond what ``_grouped`` can do.
 
     The remedy leaves room, so that nobody has to follow it twice: a takeover deletes records too.
     """
@@ -320,26 +350,26 @@ def _too_large(refused: EtcdRefused, *counts: int) -> EtcdRefused:
     )
 
 
-def _nonsense(what: str) -> StoreUnavailable:
+def _malformed(what: str) -> StoreUnavailable:
     return StoreUnavailable(f"the lease store did not answer: malformed {what}", hint=Hint.DOCTOR)
 
 
 def _object(container: Mapping[str, object], name: str) -> Mapping[str, object]:
     value = container.get(name)
     if not isinstance(value, dict):
-        raise _nonsense(name)
+        raise _malformed(name)
     return value
 
 
 def _int(container: Mapping[str, object], name: str) -> int:
-    """An int64: a string of digits, sometimes a number, left out if zero."""
+    """Parse an int64 field: a string of digits, sometimes a number, left out if zero."""
     value = container.get(name, "0")
     if isinstance(value, str) and len(value) <= 18 and value.isdecimal():  # the usual case, which is always in range
         return int(value)
     if isinstance(value, str) and len(value) <= 20 and value.removeprefix("-").isdecimal():
         value = int(value)
     if not isinstance(value, int) or isinstance(value, bool) or not -(1 << 63) <= value < 1 << 63:
-        raise _nonsense(name)
+        raise _malformed(name)
     return value
 
 
@@ -350,30 +380,30 @@ def _bytes(container: Mapping[str, object], name: str) -> bytes:
             return binascii.a2b_base64(value, strict_mode=True)
     except (binascii.Error, ValueError):
         pass
-    raise _nonsense(name)
+    raise _malformed(name)
 
 
 def _as_of(op: Json, revision: int) -> Json:
-    """A read of what stood at that revision, if it does not name another one."""
+    """Pin a read to that revision, unless it names another one."""
     return {"request_range": {"revision": str(revision), **_object(op, "request_range")}}
 
 
-def _page(response: object, op: Json) -> Page:
-    """The answer to ``op``, which is whole if it was not asked for a part."""
+def _parse_page(response: object, op: Json) -> Page:
+    """Parse the answer to ``op``, which must be complete unless only a part was requested."""
     if not isinstance(response, dict):
-        raise _nonsense("response")
+        raise _malformed("response")
     found, asked = _object(response, "response_range"), _object(op, "request_range")
     kvs, total, more = found.get("kvs", []), _int(found, "count"), found.get("more", False)
     if not isinstance(kvs, list) or not isinstance(more, bool) or total < len(kvs):
-        raise _nonsense("response_range")
+        raise _malformed("response_range")
     if total != len(kvs) and not asked.keys() & {"limit", "count_only"}:
-        raise _nonsense("response_range")
-    return Page(tuple(map(_pair, kvs)), total, more)
+        raise _malformed("response_range")
+    return Page(tuple(map(_parse_pair, kvs)), total, more)
 
 
-def _pair(kv: object) -> KeyValue:
+def _parse_pair(kv: object) -> KeyValue:
     if not isinstance(kv, dict):
-        raise _nonsense("kvs")
+        raise _malformed("kvs")
     pair = KeyValue(
         key=_bytes(kv, "key").decode("utf-8", "surrogateescape"),
         value=_bytes(kv, "value"),
@@ -382,5 +412,5 @@ def _pair(kv: object) -> KeyValue:
         lease=_int(kv, "lease"),
     )
     if not pair.key or not 0 < pair.create_revision <= pair.mod_revision:
-        raise _nonsense("kvs")
+        raise _malformed("kvs")
     return pair

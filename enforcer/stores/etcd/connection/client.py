@@ -42,9 +42,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from enforcer.model.disks.side_by_side import first_answer
-from enforcer.stores.etcd.connection.members import ONLY_GRPC, Unable, unable
-from enforcer.stores.etcd.connection.tries import Tries
-from enforcer.stores.http.http1 import Connection, Endpoint, SpeaksHttp2
+from enforcer.stores.etcd.connection.members import ONLY_GRPC, MemberProblem, member_problem
+from enforcer.stores.etcd.connection.tries import HedgedTries
+from enforcer.stores.http.http1 import Endpoint, HttpConnection, SpeaksHttp2
 from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, StoreFull, StoreUnavailable
 
 if TYPE_CHECKING:
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
 PER_TRY_S = 0.7
 MAX_IDLE = 4  # connections kept per endpoint
 PAUSE_S = 0.02  # between two tries
-_AGAIN_S = 2.0  # for each try beyond the budget: a store that is slow must get few of them
-HOME_S = 60.0  # after which the first member is tried again, by a request that may be sent twice
-LOOK_S = 1.0  # at most, at the end of a budget, to find out why there was no answer
+_OVERRUN_TRY_S = 2.0  # for each try beyond the budget: a store that is slow must get few of them
+RETRY_FIRST_MEMBER_S = 60.0  # after which the first member is tried again, by a request that may be sent twice
+DIAGNOSIS_S = 1.0  # at most, at the end of a budget, to find out why there was no answer
 SPARE_S = 1.0  # at most, of a budget, left to the caller: its own time-out must not come before our reason
 
 STATUS, VERSION = "/v3/maintenance/status", "/version"
@@ -70,7 +70,10 @@ Json = dict[str, object]
 
 
 class EtcdRefused(EnforcerError):
-    """etcd understood the request and will never fulfil it. ``code`` is the gRPC code, -1 if untold."""
+    """etcd understood the request and will never fulfil it.
+
+    ``code`` is the gRPC code, or -1 if there is none.
+    """
 
     def __init__(self, message: str, *, status: int, code: int, hint: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -79,7 +82,7 @@ class EtcdRefused(EnforcerError):
 
 
 class EtcdUnusable(StoreUnavailable):
-    """No member will serve us before somebody mends what the hint says. To ask again is of no use."""
+    """No member will serve us until somebody follows the hint, so a retry is useless."""
 
 
 class EtcdFull(EtcdUnusable, StoreFull):
@@ -87,49 +90,58 @@ class EtcdFull(EtcdUnusable, StoreFull):
 
 
 class _NoAnswer(Exception):
-    """One member gave no answer that can be used.
+    """One member gave no usable answer.
 
-    ``perhaps_done``: the request may have been carried out all the same. ``late``: its time was over. ``lasts``: until
-    somebody mends it, and ``remedy`` says how.
+    ``perhaps_done``: the request may have been carried out all the same. ``late``: it timed out. ``is_permanent``: the
+    problem lasts until somebody fixes it, and ``remedy`` says how.
     """
 
     def __init__(
-        self, what: str, remedy: str = "", *, perhaps_done: bool = True, late: bool = False, lasts: bool = False
+        self,
+        message: str,
+        remedy: str = "",
+        *,
+        perhaps_done: bool = True,
+        late: bool = False,
+        is_permanent: bool = False,
     ) -> None:
-        super().__init__(what)
-        self.remedy, self.perhaps_done, self.late, self.lasts = remedy, perhaps_done, late, lasts
+        super().__init__(message)
+        self.remedy, self.perhaps_done, self.late, self.is_permanent = remedy, perhaps_done, late, is_permanent
         self.is_full = False
 
     @classmethod
-    def by(cls, member: Unable) -> _NoAnswer:
-        """Of a member that has not looked at the request."""
-        made = cls(member.what, member.remedy, perhaps_done=False, lasts=bool(member.remedy))
+    def from_unavailable(cls, member: MemberProblem) -> _NoAnswer:
+        """Build the error for a member that has not processed the request."""
+        made = cls(member.reason, member.remedy, perhaps_done=False, is_permanent=bool(member.remedy))
         made.is_full = member.is_full
         return made
 
-    def of(self, endpoint: Endpoint) -> _NoAnswer:
-        """The same, with the member named."""
+    def with_endpoint(self, endpoint: Endpoint) -> _NoAnswer:
+        """Prefix the message with the member's address, and return this error."""
         self.args = (f"{endpoint}: {self}",)
         return self
 
 
 @dataclass(slots=True)
-class _Call:
-    """One request and its tries. ``end``: on the loop's clock. ``term``: raft's, as known before the request."""
+class _EtcdCall:
+    """One request and its tries.
+
+    ``end``: on the loop's clock. ``term``: raft's, as known before the request.
+    """
 
     request: tuple[str, bytes, Mapping[str, str]]
     retry: bool
     per_try_s: float
     end: float
     term: int
-    tries: Tries[Json] = field(default_factory=lambda: Tries(EtcdRefused))
+    tries: HedgedTries[Json] = field(default_factory=lambda: HedgedTries(EtcdRefused))
     pause_s: float = PAUSE_S
     sent: bool = False  # by the latest try
-    last: _NoAnswer | None = None
+    last_error: _NoAnswer | None = None
 
 
 class EtcdCaller(Protocol):
-    """Whatever calls etcd: the client below, or one that logs in first (``stores/etcd/connection/access.py``)."""
+    """The interface of ``EtcdClient``, and of wrappers such as the one that logs in."""
 
     async def call(self, path: str, body: Mapping[str, object], *, budget_s: float, retry: bool = True) -> Json:
         """See EtcdClient.call."""
@@ -154,35 +166,40 @@ class EtcdClient:
         node: str = "",
         slow_s: float = 0.0,
     ) -> None:
-        """``node``: whose order of the members it is; "" for the given one. Raises BadConfiguration.
+        """Create the client. Raises BadConfiguration.
+
+        ``node``: the name that determines the order of the members; "" for the given order.
 
         ``slow_s``: by so much a call may overrun its budget while a member that runs and knows a leader has the
         request. So a short budget finds a dead store soon, and still gets the answer of a slow one.
         """
         self._per_try_s, self._node, self._slow_s = per_try_s, node, slow_s
         self._term = 0
-        self._at, self._left_s = 0, 0.0  # index of the member in use; when the one before it was left
-        self._idle: dict[Endpoint, list[Connection]] = {}
+        self._current, self._left_s = 0, 0.0  # index of the member in use; when the one before it was left
+        self._idle: dict[Endpoint, list[HttpConnection]] = {}
         self._epoch = 0
-        self.change(endpoints, tls)
+        self.reconfigure(endpoints, tls)
 
-    def change(self, endpoints: Sequence[str], tls: Tls | None = None) -> None:
-        """Use other endpoints from the next try on; what is under way ends where it began. Raises BadConfiguration."""
+    def reconfigure(self, endpoints: Sequence[str], tls: Tls | None = None) -> None:
+        """Use other endpoints from the next try on.
+
+        Requests in flight stay with their member. Raises BadConfiguration.
+        """
         if not endpoints:
             raise BadConfiguration("no etcd endpoint is configured", hint="set [store] endpoints")
         parsed = tuple(Endpoint.parse(url) for url in endpoints)
         if tls is None and any(endpoint.tls for endpoint in parsed):
             raise BadConfiguration("an https endpoint needs a certificate authority", hint="set [store] ca")
-        self.endpoints, self._tls = in_order_of(self._node, parsed), tls
-        self._at = 0
+        self.endpoints, self._tls = member_order(self._node, parsed), tls
+        self._current = 0
         self._epoch += 1
-        self._drop()
+        self._drop_idle()
 
     async def close(self) -> None:
         """Drop idle connections. The client can be used again."""
-        self._drop()
+        self._drop_idle()
 
-    def _drop(self) -> None:
+    def _drop_idle(self) -> None:
         for connections in self._idle.values():
             for connection in connections:
                 connection.abort()
@@ -198,78 +215,85 @@ class EtcdClient:
         headers: Mapping[str, str] | None = None,
         per_try_s: float = 0.0,
     ) -> Json:
-        """POST ``body`` to ``/v3`` + path and return the answer. ``per_try_s`` is for calls that are slow by nature.
+        """POST ``body`` to ``/v3`` + path and return the answer.
 
-        Raises StoreUnavailable, which tells a lost quorum from other silence, if there is none within
-        ``budget_s`` seconds (or, with ``retry=False``, as soon as a request that was sent got no usable answer:
-        it may have been carried out), EtcdRefused if etcd will never fulfil the request. Where no member can serve us
-        or gets through a TLS handshake it says so at once.
+        ``per_try_s`` is for calls that are slow by nature.
+
+        Raises StoreUnavailable, which tells a lost quorum from other silence, if there is none within ``budget_s``
+        seconds (or, with ``retry=False``, as soon as a request that was sent got no usable answer: it may have been
+        carried out), EtcdRefused if etcd will never fulfil the request. Where no member can serve us or gets through a
+        TLS handshake it says so at once.
         """
         payload = json.dumps(body, separators=(",", ":"), check_circular=False).encode("ascii")
-        look_s, spare_s = min(LOOK_S, budget_s / 8), min(SPARE_S, budget_s / 8)
-        end = asyncio.get_running_loop().time() + budget_s - look_s - spare_s
+        diagnosis_s, spare_s = min(DIAGNOSIS_S, budget_s / 8), min(SPARE_S, budget_s / 8)
+        end = asyncio.get_running_loop().time() + budget_s - diagnosis_s - spare_s
         request = "/v3" + path, payload, {**HEADERS, **(headers or {})}
-        call = _Call(request, retry, per_try_s or self._per_try_s, end, self._term)
+        call = _EtcdCall(request, retry, per_try_s or self._per_try_s, end, self._term)
         with contextlib.closing(call.tries):
-            answer = await self._in_turn(call)
+            answer = await self._try_members(call)
             now = asyncio.get_running_loop().time()
             if answer is None and retry and self._slow_s and now > end + call.per_try_s:
                 call.end = now + call.per_try_s  # this process was paused, so the store has not had its tries
-                answer = await self._in_turn(call)
+                answer = await self._try_members(call)
             if answer is not None:
                 return answer
-            asking = asyncio.ensure_future(self._why(call, look_s))
+            asking = asyncio.ensure_future(self._diagnose(call, diagnosis_s))
             try:
-                if self._slow_s and (answer := await self._overrun(call, look_s)) is not None:
+                if self._slow_s and (answer := await self._wait_beyond_budget(call, diagnosis_s)) is not None:
                     return answer
                 why = await asking
             finally:
                 asking.cancel()
-        hint = call.last.remedy if call.last is not None and call.last.remedy else Hint.DOCTOR
+        hint = call.last_error.remedy if call.last_error is not None and call.last_error.remedy else Hint.DOCTOR
         raise StoreUnavailable(f"the lease store did not answer: {why}", hint=hint)
 
-    async def _overrun(self, call: _Call, look_s: float) -> Json | None:
+    async def _wait_beyond_budget(self, call: _EtcdCall, diagnosis_s: float) -> Json | None:
         """Wait beyond the budget while a member that was asked runs. Raises EtcdRefused, StoreUnavailable.
 
         That member may be slow, or a short outage has lost all tries. So a request that may be repeated is sent again.
         """
 
         async def wait() -> Json | None:
-            late = await call.tries.outlast(partial(self._watch, call, look_s), self._slow_s)
-            return self._answered(*late) if late else None
+            late = await call.tries.wait_for_late(
+                partial(self._wait_for_member_failure, call, diagnosis_s), self._slow_s
+            )
+            return self._stay_with(*late) if late else None
 
         if not call.retry:
             return await wait()
         end = asyncio.get_running_loop().time() + self._slow_s
-        again = _Call(call.request, True, max(call.per_try_s, _AGAIN_S), end, call.term, pause_s=PER_TRY_S)
+        again = _EtcdCall(call.request, True, max(call.per_try_s, _OVERRUN_TRY_S), end, call.term, pause_s=PER_TRY_S)
         with contextlib.closing(again.tries):
-            return await first_answer([wait, partial(self._in_turn, again)], 0.0, lambda _: False)
+            return await first_answer([wait, partial(self._try_members, again)], 0.0, lambda _: False)
 
-    async def _in_turn(self, call: _Call) -> Json | None:
+    async def _try_members(self, call: _EtcdCall) -> Json | None:
         """Ask one member after the other, until the call's time is over. Raises EtcdRefused, StoreUnavailable."""
         clock = asyncio.get_running_loop().time
         useless: dict[Endpoint, _NoAnswer] = {}
-        goes_home = call.retry and self._at % len(self.endpoints) > 0 and clock() >= self._left_s + HOME_S
-        if goes_home:
+        tries_first_member = (
+            call.retry and self._current % len(self.endpoints) > 0 and clock() >= self._left_s + RETRY_FIRST_MEMBER_S
+        )
+        if tries_first_member:
             self._left_s = clock()  # nobody else tries it meanwhile: it may still hang
         while (left := call.end - clock()) > 0:
-            endpoint = self.endpoints[0 if goes_home else self._at % len(self.endpoints)]
+            endpoint = self.endpoints[0 if tries_first_member else self._current % len(self.endpoints)]
             try:
                 member, answer = await self._try(endpoint, call)
-                return self._answered(member, answer) if goes_home or member is not endpoint else answer
+                return self._stay_with(member, answer) if tries_first_member or member is not endpoint else answer
             except _NoAnswer as error:
-                missing, goes_home = error, False
-            if call.last is None or not missing.late or left >= call.per_try_s:  # the last moment is too short to tell
-                call.last = missing
+                missing, tries_first_member = error, False
+            # The last moment is too short to tell.
+            if call.last_error is None or not missing.late or left >= call.per_try_s:
+                call.last_error = missing
             is_full_again = missing.is_full and endpoint in useless  # each other member has had its turn
-            if missing.lasts:
+            if missing.is_permanent:
                 useless[endpoint] = missing
             if is_full_again or useless.keys() >= set(self.endpoints):
                 cause = next((each for each in useless.values() if each.is_full), missing)
                 unusable = EtcdFull if cause.is_full else EtcdUnusable
                 raise unusable(f"the lease store cannot be used: {cause}", hint=cause.remedy)
-            if self.endpoints[self._at % len(self.endpoints)] is endpoint:
-                self._at, self._left_s = self._at + 1, clock()
+            if self.endpoints[self._current % len(self.endpoints)] is endpoint:
+                self._current, self._left_s = self._current + 1, clock()
             if missing.perhaps_done and not call.retry:
                 break
             if not call.retry:
@@ -277,27 +301,35 @@ class EtcdClient:
             await asyncio.sleep(min(call.pause_s, max(0.0, left)))
         return None
 
-    def _answered(self, member: Endpoint, answer: Json) -> Json:
+    def _stay_with(self, member: Endpoint, answer: Json) -> Json:
         """Stay with the member that has answered."""
         if member in self.endpoints:
-            self._at = self.endpoints.index(member)
+            self._current = self.endpoints.index(member)
         return answer
 
-    async def _try(self, endpoint: Endpoint, call: _Call) -> tuple[Endpoint, Json]:
-        """Give one member its time. A member that was asked before may answer meanwhile. Raises as ``_ask`` does."""
+    async def _try(self, endpoint: Endpoint, call: _EtcdCall) -> tuple[Endpoint, Json]:
+        """Try one member until its timeout.
+
+        A member that was asked before may answer meanwhile. Raises as ``_ask`` does.
+        """
         clock = asyncio.get_running_loop().time
         began, call.sent = clock(), False
-        answer = await call.tries.next(endpoint, self._ask(endpoint, call), min(call.per_try_s, call.end - began))
+        answer = await call.tries.start_next(endpoint, self._ask(endpoint, call), min(call.per_try_s, call.end - began))
         if answer is None and call.sent and not call.retry:  # no other member can have this request
-            answer = await call.tries.outlast(partial(self._watch, call, call.per_try_s), call.end - clock())
+            answer = await call.tries.wait_for_late(
+                partial(self._wait_for_member_failure, call, call.per_try_s), call.end - clock()
+            )
         if answer is None:
             late = f"no answer within {clock() - began:.1f} s"
-            raise _NoAnswer(late, perhaps_done=call.sent, late=True).of(endpoint)
+            raise _NoAnswer(late, perhaps_done=call.sent, late=True).with_endpoint(endpoint)
         return answer
 
-    async def _ask(self, endpoint: Endpoint, call: _Call) -> Json:
-        """Ask one member once. Raises EtcdRefused, _NoAnswer; StoreUnavailable if our own certificates are unfit."""
-        connection: Connection | None = None
+    async def _ask(self, endpoint: Endpoint, call: _EtcdCall) -> Json:
+        """Send the request to one member once.
+
+        Raises EtcdRefused, _NoAnswer; StoreUnavailable if our own certificates are unfit.
+        """
+        connection: HttpConnection | None = None
         understood = False
         try:
             connection = await self._connect(endpoint)
@@ -311,24 +343,26 @@ class EtcdClient:
             understood = True
             raise
         except _NoAnswer as error:
-            raise error.of(endpoint) from None
+            raise error.with_endpoint(endpoint) from None
         except SpeaksHttp2:
-            raise _NoAnswer.by(ONLY_GRPC).of(endpoint) from None
+            raise _NoAnswer.from_unavailable(ONLY_GRPC).with_endpoint(endpoint) from None
         except (OSError, EOFError, ValueError, RecursionError) as error:
             sent = connection is not None
             why = self._tls.explain(error) if self._tls is not None else None
             if why is None:
-                raise _NoAnswer(str(error) or type(error).__name__, perhaps_done=sent).of(endpoint) from None
-            lasts = connection is None or not connection.answered
-            raise _NoAnswer(*why, perhaps_done=sent, lasts=lasts).of(endpoint) from None
+                raise _NoAnswer(str(error) or type(error).__name__, perhaps_done=sent).with_endpoint(endpoint) from None
+            is_permanent = connection is None or not connection.answered
+            raise _NoAnswer(*why, perhaps_done=sent, is_permanent=is_permanent).with_endpoint(endpoint) from None
         finally:
             if connection is not None and understood:
-                self._keep(connection)
+                self._keep_or_close(connection)
             elif connection is not None:
                 connection.abort()
 
-    async def _watch(self, call: _Call, within_s: float, endpoint: Endpoint) -> None:
-        """Return when a member is dead or has lost its leader. A request that it passed to that leader is lost.
+    async def _wait_for_member_failure(self, call: _EtcdCall, within_s: float, endpoint: Endpoint) -> None:
+        """Return when a member is dead or has lost its leader.
+
+        A request that it passed to that leader is lost.
 
         Its status waits while it commits to a slow disk (batchTxBuffered.commit, mvcc/backend). ``/version`` does not.
         """
@@ -341,21 +375,24 @@ class EtcdClient:
                 return
             await asyncio.sleep(call.per_try_s / 2)
 
-    async def _why(self, call: _Call, within_s: float) -> str:
-        """The reason for a silence, from what each member says of itself."""
-        trouble = str(call.last or "no time was left")
+    async def _diagnose(self, call: _EtcdCall, within_s: float) -> str:
+        """Explain a missing answer from the status of each member."""
+        problem = str(call.last_error or "no time was left")
         known = await asyncio.gather(*(self._probe(endpoint, STATUS, call, within_s) for endpoint in self.endpoints))
         if all(status is None for status in known):
-            return f"it is out of reach ({len(known)} tried, the last one: {trouble})"
+            return f"it is out of reach ({len(known)} tried, the last one: {problem})"
         answering = [_knows_leader(status) for status in known if status]
         if not answering or any(answering):
-            return trouble
+            return problem
         verb = "answers and knows" if len(answering) == 1 else "answer and know"
         return f"it has no quorum now ({len(answering)} of {len(known)} members {verb} no leader)"
 
-    async def _probe(self, endpoint: Endpoint, path: str, call: _Call, within_s: float) -> Json | None:
-        """Ask a member about itself, which needs no quorum. Empty if it will not say, None if it does not answer."""
-        connection: Connection | None = None
+    async def _probe(self, endpoint: Endpoint, path: str, call: _EtcdCall, within_s: float) -> Json | None:
+        """Ask a member for its own state, which needs no quorum.
+
+        Empty if it refuses, None if it does not answer.
+        """
+        connection: HttpConnection | None = None
         refused = False
         try:
             async with asyncio.timeout(within_s):
@@ -363,7 +400,7 @@ class EtcdClient:
                 status, raw = await connection.post(path, b"{}", call.request[2])  # with the token of the call
                 refused = path == STATUS and status in _NO_LOGIN
                 if refused:
-                    return _by_health((await connection.send("GET", _HEALTH, b"", HEADERS))[1])
+                    return _status_from_health((await connection.send("GET", _HEALTH, b"", HEADERS))[1])
             return {"leader": "0", **_parse(raw, status)}  # raft's word for none is left out of the answer
         except (EtcdRefused, _NoAnswer):
             return {}
@@ -373,33 +410,39 @@ class EtcdClient:
             if connection is not None:
                 connection.abort()
 
-    async def _connect(self, endpoint: Endpoint) -> Connection:
+    async def _connect(self, endpoint: Endpoint) -> HttpConnection:
         tls = self._tls if endpoint.tls else None
         context = await tls.context() if tls is not None else None
-        epoch = self._now()
+        epoch = self._connection_epoch()
         idle = self._idle.get(endpoint, [])
         while idle:
             connection = idle.pop()
-            if not connection.dead and connection.epoch == epoch:
+            if not connection.is_closed and connection.epoch == epoch:
                 return connection
             connection.abort()
         name = tls.files.server_name if tls is not None else ""
-        return await Connection.open(endpoint, epoch, context, name or endpoint.host)
+        return await HttpConnection.open(endpoint, epoch, context, name or endpoint.host)
 
-    def _now(self) -> object:
-        """A connection of another time was made to other endpoints, or under other certificates."""
+    def _connection_epoch(self) -> object:
+        """Return a value that changes with the endpoints and certificates.
+
+        A connection that was made under another value is not reused.
+        """
         return self._epoch, self._tls.generation if self._tls is not None else 0
 
-    def _keep(self, connection: Connection) -> None:
+    def _keep_or_close(self, connection: HttpConnection) -> None:
         idle = self._idle.setdefault(connection.endpoint, [])
-        if connection.reusable and len(idle) < MAX_IDLE and connection.epoch == self._now():
+        if connection.reusable and len(idle) < MAX_IDLE and connection.epoch == self._connection_epoch():
             idle.append(connection)
         else:
             connection.abort()
 
 
-def in_order_of(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
-    """The members in the order in which a node of that name asks them; each order is as likely as any other."""
+def member_order(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
+    """Return the members in the order in which this node tries them.
+
+    Each order is as likely as any other.
+    """
     number, left, order = binascii.crc32(node.encode("utf-8", "surrogateescape")), list(members), list[Endpoint]()
     while node and left:
         number, at = divmod(number, len(left))
@@ -408,12 +451,15 @@ def in_order_of(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
 
 
 def _knows_leader(status: Json) -> bool:
-    """Read a member's status (StatusResponse, rpc.proto)."""
+    """Return True if a member's status names a leader (StatusResponse, rpc.proto)."""
     return status.get("leader") not in ("0", 0)
 
 
-def _by_health(raw: bytes) -> Json:
-    """The part of a status that ``/health`` tells (etcdhttp/health.go). An alarm hides whether there is a leader."""
+def _status_from_health(raw: bytes) -> Json:
+    """Derive a partial status from the answer of ``/health`` (etcdhttp/health.go).
+
+    An alarm hides whether there is a leader.
+    """
     if b"RAFT NO LEADER" in raw:
         return {"leader": "0"}
     return {"leader": "unnamed"} if b'"health":"true"' in raw else {}
@@ -425,7 +471,10 @@ def _number(container: object, name: str) -> int:
 
 
 def _parse(raw: bytes, status: int) -> Json:
-    """The answer. Raises EtcdRefused for an error that will not pass, _NoAnswer for one that may, ValueError."""
+    """Parse an answer.
+
+    Raises EtcdRefused for a permanent error, _NoAnswer for one that may pass, ValueError.
+    """
     if status == 200:
         answer = json.loads(raw)
         if not isinstance(answer, dict):
@@ -433,18 +482,18 @@ def _parse(raw: bytes, status: int) -> Json:
         if "error" not in answer:
             return answer
         inner = answer["error"]
-        told = inner.get("http_code") if isinstance(inner, dict) else None  # the form of errors in streams
-        status = told if isinstance(told, int) else 500
-    code, text = _message(raw)
-    if (member := unable(status, code, text)) is not None:
-        raise _NoAnswer.by(member)
+        http_code = inner.get("http_code") if isinstance(inner, dict) else None  # the form of errors in streams
+        status = http_code if isinstance(http_code, int) else 500
+    code, text = _parse_error(raw)
+    if (member := member_problem(status, code, text)) is not None:
+        raise _NoAnswer.from_unavailable(member)
     if status in PERMANENT:
         raise EtcdRefused(f"etcd refused: {text or status}", status=status, code=code)
     raise _NoAnswer(text or f"HTTP status {status}")
 
 
-def _message(raw: bytes) -> tuple[int, str]:
-    """gRPC code and text of an error answer, which may be JSON of two shapes or plain text."""
+def _parse_error(raw: bytes) -> tuple[int, str]:
+    """Return the gRPC code and text of an error answer: JSON of two shapes, or plain text."""
     code: object = -1
     text: object = raw[:300].decode("utf-8", "replace")
     with contextlib.suppress(ValueError, RecursionError):

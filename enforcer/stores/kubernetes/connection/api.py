@@ -19,8 +19,8 @@ from urllib.parse import urlencode
 
 from enforcer.model.disks.side_by_side import first_answer
 from enforcer.model.request_clock import wait_s
-from enforcer.settings import Store
-from enforcer.stores.http.http1 import Connection, Endpoint
+from enforcer.settings import StoreSettings
+from enforcer.stores.http.http1 import Endpoint, HttpConnection
 from enforcer.stores.http.tls import Tls, TlsFiles
 from enforcer.stores.kubernetes.connection import exec_plugin
 from enforcer.stores.kubernetes.connection.credentials import Credential, Credentials
@@ -33,10 +33,10 @@ ROOT = f"/apis/{GROUP}/v1"
 CALL_S = 5.0  # for one request, with all its tries. If a caller can wait longer, the next server is asked then
 BUSY_S = 1.0  # the mean pause after a 429, which is what the server's Retry-After asks for at first
 IDLE_S = 45.0  # a load balancer may drop an older connection without a word
-MOST_IDLE = 4
+MAX_IDLE = 4
 PAGE = 100  # objects in one answer to a long list
 APPLY = "apply the manifest mount-enforcer.yaml with kubectl"
-LOOK = "kubectl get --raw /readyz; enforcer doctor"
+DIAGNOSE_HINT = "kubectl get --raw /readyz; enforcer doctor"
 EXEMPTION = f"request.resource.group != '{GROUP}'"
 EXEMPT = f"exempt the lease store by a matchCondition of that webhook: {EXEMPTION}"
 # Reads pass no webhook, so the server still calls itself ready.
@@ -44,23 +44,26 @@ WEBHOOK = f"if only writes hang, an admission webhook for all resources is the l
 _ROTATED = "if the cluster's certificate authority was rotated, run enforcer setup --kubernetes again"
 
 Json = dict[str, Any]
-_WHO = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
+_SELF_REVIEW_PATH = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 _HEADERS = {"Accept": "application/json", "Content-Type": "application/json", "User-Agent": "mount-enforcer"}
 _PATCH_HEADERS = _HEADERS | {"Content-Type": "application/merge-patch+json"}
 
 
-class Api:
-    """Belongs to one event loop. Every request raises StoreUnavailable."""
+class KubernetesApi:
+    """The client of the API servers.
 
-    def __init__(self, store: Store) -> None:
-        self._endpoints, self._tls = _way(store)
+    It belongs to one event loop. Every request raises StoreUnavailable.
+    """
+
+    def __init__(self, store: StoreSettings) -> None:
+        self._endpoints, self._tls = _endpoints_and_tls(store)
         self._credentials = Credentials(store)
-        self._at = random.randrange(len(self._endpoints))
-        self._idle: list[tuple[Connection, float]] = []
+        self._current = random.randrange(len(self._endpoints))
+        self._idle: list[tuple[HttpConnection, float]] = []
 
-    def change(self, store: Store) -> bool:
+    def reconfigure(self, store: StoreSettings) -> bool:
         """Use other endpoints and credentials from now on; False if they are the same. Raises EnforcerError."""
-        endpoints, tls = _way(store)
+        endpoints, tls = _endpoints_and_tls(store)
         credentials = Credentials(store)
         same = (tls.files, credentials.source) == (self._tls.files, self._credentials.source)
         if same and endpoints == self._endpoints:
@@ -70,7 +73,7 @@ class Api:
             credentials.check()
             self._credentials.close()
             self._credentials = credentials
-        self._endpoints, self._tls, self._at = endpoints, tls, 0
+        self._endpoints, self._tls, self._current = endpoints, tls, 0
         return True
 
     async def close(self) -> None:
@@ -81,10 +84,12 @@ class Api:
     async def authenticate(self) -> None:
         """Wait for a credential as long as a plug-in may take. A request would give up sooner."""
         try:
-            async with asyncio.timeout(exec_plugin.WITHIN_S + CALL_S):
+            async with asyncio.timeout(exec_plugin.TIMEOUT_S + CALL_S):
                 await self._credentials.current()
         except TimeoutError:
-            raise StoreUnavailable(f"{self._credentials.awaited} cannot be read: its disk hangs", hint=LOOK) from None
+            raise StoreUnavailable(
+                f"{self._credentials.awaited_source} cannot be read: its disk hangs", hint=DIAGNOSE_HINT
+            ) from None
 
     async def get(self, path: str) -> Json | None:
         """Read one object, linearizably. None if the server knows its kind and not the object."""
@@ -93,7 +98,9 @@ class Api:
     async def items(
         self, path: str, query: Mapping[str, str], *, since: int | None = None, page: int = 0
     ) -> list[Json]:
-        """List objects, linearizably unless ``since`` is given. Before 1.31 or with an old etcd, that reads them all.
+        """List objects, linearizably unless ``since`` is given.
+
+        Before 1.31 or with an old etcd, that reads them all.
 
         ``since``: 0, or a version of an object of this kind. The list comes from the server's memory, and is no older.
         ``page``: objects in one answer, for a kind whose objects are small.
@@ -107,7 +114,7 @@ class Api:
             answer = await self.send("GET", f"{path}?{urlencode(asked)}") or {}
             items = answer.get("items")
             if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
-                raise StoreUnavailable(f"the API server's answer to {path} is no list", hint=LOOK)
+                raise StoreUnavailable(f"the API server's answer to {path} is no list", hint=DIAGNOSE_HINT)
             found += items
             if not (more := answer["metadata"].get("continue")):
                 return found
@@ -127,11 +134,15 @@ class Api:
                     await asyncio.sleep(BUSY_S * random.uniform(0.5, 1.5))
                     status, raw = await self._ask(method, path, payload)
         except TimeoutError:
-            if source := self._credentials.awaited:
-                what = f"{source} gave no credential within {within_s:.2g} s"
-                raise StoreUnavailable(what, hint=exec_plugin.SEE) from None
+            if source := self._credentials.awaited_source:
+                problem = f"{source} gave no credential within {within_s:.2g} s"
+                raise StoreUnavailable(problem, hint=exec_plugin.SETUP_HINT) from None
             how = "is overloaded (429), and did not serve this node" if status == 429 else "did not answer"
-            hint = f"{LOOK}; {WEBHOOK}" if status != 429 and method != "GET" and path.startswith(ROOT) else LOOK
+            hint = (
+                f"{DIAGNOSE_HINT}; {WEBHOOK}"
+                if status != 429 and method != "GET" and path.startswith(ROOT)
+                else DIAGNOSE_HINT
+            )
             raise StoreUnavailable(f"the API server {how} within {within_s:.2g} s", hint=hint) from None
         answer = _parsed(raw)
         if status < 300 and isinstance(answer.get("metadata"), dict):
@@ -139,17 +150,17 @@ class Api:
         # A 404 that names no object may be for a whole kind. It must not pass for a free disk.
         if answer.get("reason") in otherwise and isinstance(about := answer.get("details"), dict) and about.get("name"):
             return None
-        raise _refusal(status, answer, path)
+        raise _refusal_error(status, answer, path)
 
     async def _ask(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
-        """Ask the next server beside a slow one, as long as a caller waits."""
-        first = self._at
+        """Send the request, and also to the next server if one is slow and a caller waits."""
+        first = self._current
         if len(self._endpoints) == 1 or wait_s(CALL_S) == CALL_S:
             return await self._ask_any(method, path, payload)
 
         async def ask(number: int) -> tuple[int, bytes]:
             if number:
-                self._leave((first + number - 1) % len(self._endpoints))
+                self._leave_endpoint((first + number - 1) % len(self._endpoints))
             return await self._ask_any(method, path, payload)
 
         asks = [partial(ask, number) for number in range(len(self._endpoints))]
@@ -159,11 +170,11 @@ class Api:
         credentials = self._credentials
         used = await credentials.current()
         status, raw = await self._ask_with(used, method, path, payload)
-        if status == 401 and await credentials.replaced(used):
+        if status == 401 and await credentials.refresh_after_refusal(used):
             used = await credentials.current()
             status, raw = await self._ask_with(used, method, path, payload)
         if status != 401:
-            credentials.accepted(used)
+            credentials.mark_accepted(used)
         if status >= 300 and used.token:  # a proxy may quote the request
             raw = raw.replace(used.token.encode(), LEFT_OUT.encode())
         return status, raw
@@ -173,45 +184,54 @@ class Api:
         headers = _PATCH_HEADERS if method == "PATCH" else _HEADERS
         if credential.token:
             headers = headers | {"Authorization": f"Bearer {credential.token}"}
-        context, troubles, hint = await tls.context(), list[str](), LOOK
-        while len(troubles) < len(self._endpoints):
-            at, epoch, answered = self._at, (tls, tls.generation), False
-            endpoint, line = self._endpoints[at], self._take_idle(epoch)
+        context, errors, hint = await tls.context(), list[str](), DIAGNOSE_HINT
+        while len(errors) < len(self._endpoints):
+            at, epoch, answered = self._current, (tls, tls.generation), False
+            endpoint, connection = self._endpoints[at], self._take_idle(epoch)
             try:
                 name = tls.files.server_name or endpoint.host
-                line = line or await Connection.open(endpoint, epoch, context, name)
-                status, raw = await line.send(method, path, payload, headers)
+                connection = connection or await HttpConnection.open(endpoint, epoch, context, name)
+                status, raw = await connection.send(method, path, payload, headers)
                 answered = True
                 if status >= 500 or status == 401:  # the next request may be luckier elsewhere
-                    self._leave(at)
-                    line.reusable = False
+                    self._leave_endpoint(at)
+                    connection.reusable = False
                 return status, raw
             except (OSError, EOFError, ValueError) as error:
-                if line is None or not line.answered:  # else the server has only closed an idle connection
-                    why, _ = tls.explain(error) or (_words(error), "")
-                    troubles.append(f"{endpoint}: {why}")
-                    hint = f"{_ROTATED}; else {LOOK}" if isinstance(error, ssl.SSLCertVerificationError) else hint
+                if connection is None or not connection.answered:  # else the server has only closed an idle connection
+                    why, _ = tls.explain(error) or (_describe_error(error), "")
+                    errors.append(f"{endpoint}: {why}")
+                    hint = (
+                        f"{_ROTATED}; else {DIAGNOSE_HINT}" if isinstance(error, ssl.SSLCertVerificationError) else hint
+                    )
             finally:
-                if line is not None and line.reusable and len(self._idle) < MOST_IDLE:
-                    self._idle.append((line, asyncio.get_running_loop().time()))
-                elif line is not None:
-                    line.abort()
+                if connection is not None and connection.reusable and len(self._idle) < MAX_IDLE:
+                    self._idle.append((connection, asyncio.get_running_loop().time()))
+                elif connection is not None:
+                    connection.abort()
                 if not answered:
-                    self._leave(at)
-        raise StoreUnavailable(f"the API server cannot be reached: {'; '.join(troubles)}", hint=hint)
+                    self._leave_endpoint(at)
+        raise StoreUnavailable(f"the API server cannot be reached: {'; '.join(errors)}", hint=hint)
 
-    def _take_idle(self, epoch: object) -> Connection | None:
-        """The server checks the certificate at each request, so a connection ends when that is renewed."""
+    def _take_idle(self, epoch: object) -> HttpConnection | None:
+        """Return an idle connection that can be reused, or None.
+
+        The server checks the certificate at each request, so a connection ends when that is renewed.
+        """
         while self._idle:
-            line, since_s = self._idle.pop()
-            if line.epoch == epoch and not line.dead and asyncio.get_running_loop().time() < since_s + IDLE_S:
-                return line
-            line.abort()
+            connection, since_s = self._idle.pop()
+            if (
+                connection.epoch == epoch
+                and not connection.is_closed
+                and asyncio.get_running_loop().time() < since_s + IDLE_S
+            ):
+                return connection
+            connection.abort()
         return None
 
-    def _leave(self, at: int) -> None:
-        if self._at == at:
-            self._at = (at + 1) % len(self._endpoints)
+    def _leave_endpoint(self, at: int) -> None:
+        if self._current == at:
+            self._current = (at + 1) % len(self._endpoints)
             self._drop_idle()
 
     def _drop_idle(self) -> None:
@@ -219,9 +239,12 @@ class Api:
             self._idle.pop()[0].abort()
 
 
-async def check(store: Store, node: str) -> str:
-    """Try whether this node could use the store, and write nothing. Raises EnforcerError with a remedy."""
-    api = Api(store)
+async def check(store: StoreSettings, node: str) -> str:
+    """Check that this node could use the store, without a write.
+
+    Raises EnforcerError with a remedy.
+    """
+    api = KubernetesApi(store)
     try:
         await api.authenticate()
         for kind in ("DiskLease", "NodeSession", "NodeDisk", "StoreState"):
@@ -232,21 +255,23 @@ async def check(store: Store, node: str) -> str:
     return f"the API server has the kinds of the manifest, and lets {node} write them"
 
 
-async def identity(store: Store) -> tuple[str, list[str]]:
+async def identity(store: StoreSettings) -> tuple[str, list[str]]:
     """Ask the API server as which user it knows this node, and in which groups. Raises EnforcerError."""
-    api = Api(store)
+    api = KubernetesApi(store)
     try:
         await api.authenticate()
-        answer = await api.send("POST", _WHO, {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"})
+        answer = await api.send(
+            "POST", _SELF_REVIEW_PATH, {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
+        )
     finally:
         await api.close()
     match answer:
         case {"status": {"userInfo": {"username": str(user), **more}}}:
             return user, groups if isinstance(groups := more.get("groups"), list) else []
-    raise StoreUnavailable("the API server's SelfSubjectReview names no user", hint=LOOK)
+    raise StoreUnavailable("the API server's SelfSubjectReview names no user", hint=DIAGNOSE_HINT)
 
 
-def _way(store: Store) -> tuple[list[Endpoint], Tls]:
+def _endpoints_and_tls(store: StoreSettings) -> tuple[list[Endpoint], Tls]:
     return [*map(Endpoint.parse, store.endpoints)], Tls(TlsFiles(store.ca, store.cert, store.key, store.server_name))
 
 
@@ -261,41 +286,44 @@ def _parsed(raw: bytes) -> Json:
     return answer if isinstance(answer, dict) else {"message": raw[:200].decode(errors="replace").strip()}
 
 
-def _shallow(raw: bytes, most: int = 64) -> bytes:
-    """Replace what is nested deeper by null. The server takes more levels than Python, and one object spoils a list."""
+def _shallow(raw: bytes, max_depth: int = 64) -> bytes:
+    """Replace JSON that is nested too deep by null.
+
+    The server takes more levels than Python, and one object spoils a list.
+    """
     kept, start, depth = [], 0, 0
     for token in re.finditer(rb'"[^"\\]*(?:\\.[^"\\]*)*"?|([{[])|([]}])', raw):
         depth += bool(token[1]) - bool(token[2])
-        if token[1] and depth == most + 1:
+        if token[1] and depth == max_depth + 1:
             kept.append(raw[start : token.start()])
-        elif token[2] and depth == most:
+        elif token[2] and depth == max_depth:
             start = token.end()
     return b"null".join([*kept, raw[start:]])
 
 
-def _words(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, ConnectionRefusedError):
         return "connection refused"
     return "it hung up" if isinstance(error, EOFError) else str(error) or type(error).__name__
 
 
-def _refusal(status: int, answer: Json, path: str) -> StoreUnavailable:
-    said = for_terminal(str(answer.get("message", "")), 400)
-    if path == _WHO and status in (403, 404):
+def _refusal_error(status: int, answer: Json, path: str) -> StoreUnavailable:
+    message = for_terminal(str(answer.get("message", "")), 400)
+    if path == _SELF_REVIEW_PATH and status in (403, 404):
         hint = "use Kubernetes 1.30 or later, and let system:nodes create selfsubjectreviews, as it may by default"
         return StoreUnavailable(
-            f"the API server does not report this node's name, and says {status}: {said}", hint=hint
+            f"the API server does not report this node's name, and says {status}: {message}", hint=hint
         )
     if status == 404:
         return StoreUnavailable("the API server does not know the kinds of the lease store", hint=APPLY)
-    if "custom resource definition is terminating" in said:
+    if "custom resource definition is terminating" in message:
         hint = f"remove the finalizers of all DiskLeases, whose holders keep copies; then {APPLY}"
         return StoreUnavailable("somebody has deleted the kind DiskLease, and held leases delay that", hint=hint)
-    if "database space exceeded" in said:
+    if "database space exceeded" in message:
         hint = "compact and defragment the etcd of Kubernetes, and then end its alarm with etcdctl alarm disarm"
-        return StoreUnavailable(f"the API server's etcd is full: {said}", hint=hint)
+        return StoreUnavailable(f"the API server's etcd is full: {message}", hint=hint)
     expired = "see whether the kubelet's certificate or token has expired; enforcer setup --kubernetes copies a new one"
     hints = {401: expired, 403: APPLY, 405: APPLY, 422: Hint.DOCTOR}
-    by_webhook = path.startswith(ROOT) and re.search("(?:calling|admission) webhook", said)
-    hint = EXEMPT if by_webhook else hints.get(status, LOOK)
-    return StoreUnavailable(f"the API server says {status}: {said}", hint=hint)
+    by_webhook = path.startswith(ROOT) and re.search("(?:calling|admission) webhook", message)
+    hint = EXEMPT if by_webhook else hints.get(status, DIAGNOSE_HINT)
+    return StoreUnavailable(f"the API server says {status}: {message}", hint=hint)

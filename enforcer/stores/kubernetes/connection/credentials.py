@@ -26,49 +26,55 @@ from shlex import quote
 from typing import TypeVar
 
 from enforcer.linux.processes import run_async
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.http.tls import Tls, TlsFiles
-from enforcer.stores.kubernetes.connection.exec_plugin import MOST_BYTES, TOKEN, Plugin, PluginFailed
+from enforcer.stores.kubernetes.connection.exec_plugin import MAX_BYTES, TOKEN, ExecPlugin, PluginFailed
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import Hint, StoreUnavailable
 
 log = logging.getLogger(__name__)
 _T = TypeVar("_T")
 _READ_AGAIN_S = 60.0  # a token file, as client-go does
-_LEAST_LIFE_S = 2.0  # the server judges a credential that looks expired at once: our clock may be wrong
+_MIN_LIFE_S = 2.0  # the server judges a credential that looks expired at once: our clock may be wrong
 _FIRST_PAUSE_S = 1.0
-_MOST_PAUSE_S = 16.0
+_MAX_PAUSE_S = 16.0
 _SET_UP = "run enforcer setup --kubernetes again"
 
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """``tls`` presents the certificate in ``pem``. The times are on the boot clock."""
+    """A token or a client certificate, with its lifetime.
+
+    ``tls`` presents the certificate in ``pem``. The times are on the boot clock.
+    """
 
     token: str = field(default="", repr=False)
     pem: bytes = field(default=b"", repr=False)
     tls: Tls | None = field(default=None, compare=False)
     stale_s: float = field(default=math.inf, compare=False)
-    ends_s: float = field(default=math.inf, compare=False)
+    expires_s: float = field(default=math.inf, compare=False)
 
 
 class Credentials:
-    """Belongs to one event loop. With ``cert`` and ``key`` in the settings, its credential is empty and never ends."""
+    """The source of this node's credential.
 
-    def __init__(self, store: Store) -> None:
+    It belongs to one event loop. With ``cert`` and ``key`` in the settings, its credential is empty and never expires.
+    """
+
+    def __init__(self, store: StoreSettings) -> None:
         self.source = (store.exec_file, store.token_file)
         self._store = store
-        self._now = None if any(self.source) else Credential()
+        self._current = None if any(self.source) else Credential()
         self._refused: Credential | None = None
-        self._trouble: StoreUnavailable | None = None  # of the last fetch
+        self._error: StoreUnavailable | None = None  # of the last fetch
         self._fetching: asyncio.Task[None] | None = None
         self._child: Process | None = None
         self._pause_s = 0.0
         self._pause_ends_s = 0.0
 
     @property
-    def awaited(self) -> str:
-        """Name the source if requests wait for it."""
+    def awaited_source(self) -> str:
+        """The name of the source if requests wait for it; else ""."""
         if self._fetching is None or self._valid() not in (None, self._refused):
             return ""
         return "the exec plug-in" if self._store.exec_file else self._store.token_file
@@ -76,9 +82,9 @@ class Credentials:
     def check(self) -> None:
         """Read the file at once, and run nothing. Raises StoreUnavailable."""
         if self._store.exec_file:
-            _plugin(self._store.exec_file)
+            _read_plugin(self._store.exec_file)
         elif self._store.token_file:
-            _token(self._store.token_file)
+            _read_token(self._store.token_file)
 
     async def current(self) -> Credential:
         """Return a valid credential. Raises StoreUnavailable. The caller limits the wait, and the fetch goes on."""
@@ -86,29 +92,32 @@ class Credentials:
             if _now_s() >= valid.stale_s:
                 self._fetch_soon()
             return valid
-        if self._trouble is None:
+        if self._error is None:
             self._pause_ends_s = 0.0
-        await self._fetched()
-        if self._trouble or self._now is None:
+        await self._wait_for_fetch()
+        if self._error or self._current is None:
             # Each raise would lengthen the traceback.
-            raise (self._trouble or StoreUnavailable("the credential was not fetched")).with_traceback(None)
-        return self._now
+            raise (self._error or StoreUnavailable("the credential was not fetched")).with_traceback(None)
+        return self._current
 
-    def accepted(self, used: Credential) -> None:
+    def mark_accepted(self, used: Credential) -> None:
         """Note that the server knows this credential."""
         self._refused = None
-        if used is self._now and self._trouble is None:
+        if used is self._current and self._error is None:
             self._pause_s = 0.0
             self._pause_ends_s = 0.0
 
-    async def replaced(self, refused: Credential) -> bool:
-        """Fetch after a 401, and tell whether there is another credential now. Raises StoreUnavailable."""
-        if any(self.source) and refused == self._now:
+    async def refresh_after_refusal(self, refused: Credential) -> bool:
+        """Fetch after a 401, and return True if there is another credential now.
+
+        Raises StoreUnavailable.
+        """
+        if any(self.source) and refused == self._current:
             self._refused = refused
-            await self._fetched()
-            if self._trouble:
-                raise self._trouble.with_traceback(None)
-        return refused != self._now
+            await self._wait_for_fetch()
+            if self._error:
+                raise self._error.with_traceback(None)
+        return refused != self._current
 
     def close(self) -> None:
         """End a plug-in that runs."""
@@ -119,37 +128,40 @@ class Credentials:
             run_async.kill_group(self._child)
 
     def _valid(self) -> Credential | None:
-        return self._now if self._now is not None and _now_s() < self._now.ends_s else None
+        return self._current if self._current is not None and _now_s() < self._current.expires_s else None
 
     def _fetch_soon(self) -> None:
         if self._fetching is None and _now_s() >= self._pause_ends_s:
             self._fetching = asyncio.create_task(self._fetch())
 
-    async def _fetched(self) -> None:
+    async def _wait_for_fetch(self) -> None:
         self._fetch_soon()
         if self._fetching is not None:
             await asyncio.wait({self._fetching})
 
     async def _fetch(self) -> None:
-        """Each fetch lengthens the pause before the next, until the server has accepted its result."""
+        """Fetch a new credential.
+
+        Each fetch lengthens the pause before the next, until the server has accepted its result.
+        """
         try:
-            self._now = await (self._of_plugin() if self._store.exec_file else self._of_file())
-            self._trouble = None
+            self._current = await (self._fetch_from_plugin() if self._store.exec_file else self._fetch_from_file())
+            self._error = None
         except StoreUnavailable as error:
-            if self._valid() and str(error) != str(self._trouble):
+            if self._valid() and str(error) != str(self._error):
                 log.warning("%s; the last credential stays in use", error)
-            self._trouble = error
+            self._error = error
         finally:
             if self._fetching is asyncio.current_task():
                 self._fetching = None
-        self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _MOST_PAUSE_S)
+        self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _MAX_PAUSE_S)
         self._pause_ends_s = _now_s() + self._pause_s
 
-    async def _of_file(self) -> Credential:
-        token = await _in_own_thread(lambda: _token(self._store.token_file))
+    async def _fetch_from_file(self) -> Credential:
+        token = await _in_own_thread(lambda: _read_token(self._store.token_file))
         return Credential(token, stale_s=_now_s() + _READ_AGAIN_S)
 
-    async def _of_plugin(self) -> Credential:
+    async def _fetch_from_plugin(self) -> Credential:
         store = self._store
         fetch = asyncio.current_task()
 
@@ -160,16 +172,16 @@ class Credentials:
             with contextlib.suppress(OSError):  # the protection from the OOM killer is for the daemons alone
                 Path(f"/proc/{child.pid}/oom_score_adj").write_text("0")
 
-        plugin = await _in_own_thread(lambda: _plugin(store.exec_file))
+        plugin = await _in_own_thread(lambda: _read_plugin(store.exec_file))
         printed = plugin.read(await _in_own_thread(lambda: plugin.run(store.ca, started)))
-        tls = self._now.tls if self._now and self._now.pem == printed.pem else None
+        tls = self._current.tls if self._current and self._current.pem == printed.pem else None
         if printed.pem and tls is None:
             tls = Tls(TlsFiles(store.ca, server_name=store.server_name), printed.pem)
             try:
                 await tls.context()
             except StoreUnavailable as error:
                 raise PluginFailed(plugin.program, f"has run, but {error}") from None
-        life_s = math.inf if printed.ends is None else max(printed.ends - time.time(), _LEAST_LIFE_S)
+        life_s = math.inf if printed.expires is None else max(printed.expires - time.time(), _MIN_LIFE_S)
         return Credential(printed.token, printed.pem, tls, _now_s() + life_s / 2, _now_s() + life_s)
 
 
@@ -178,7 +190,10 @@ def _now_s() -> float:
 
 
 async def _in_own_thread(work: Callable[[], _T]) -> _T:
-    """The loop's few threads are for the names of hosts, and the end of the process would wait for them."""
+    """Run blocking work in a daemon thread of its own.
+
+    The loop's few threads are for the names of hosts, and the end of the process would wait for them.
+    """
     done: Future[_T] = Future()
 
     def run() -> None:
@@ -200,31 +215,31 @@ def _content(path: str) -> tuple[bytes, os.stat_result]:
         # O_NONBLOCK: a fifo in its place must not hold up the fetch for ever
         with open(os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY), "rb") as stream:
             found = os.fstat(stream.fileno())
-            if not stat.S_ISREG(found.st_mode) or found.st_size > MOST_BYTES:
+            if not stat.S_ISREG(found.st_mode) or found.st_size > MAX_BYTES:
                 raise StoreUnavailable(f"{path} is not a regular file of at most 1 MiB", hint=_SET_UP)
-            return stream.read(MOST_BYTES), found
+            return stream.read(MAX_BYTES), found
     except OSError as error:
         raise StoreUnavailable(f"{path} cannot be read: {error.strerror}", hint=_SET_UP) from None
 
 
-def _token(path: str) -> str:
+def _read_token(path: str) -> str:
     token = _content(path)[0].decode("latin-1").strip()
     if not TOKEN.fullmatch(token):
         raise StoreUnavailable(f"{path} holds no token", hint="write the token into it, and nothing else")
     return token
 
 
-def _plugin(path: str) -> Plugin:
+def _read_plugin(path: str) -> ExecPlugin:
     content, found = _content(path)
     if found.st_uid not in (0, os.geteuid()) or found.st_mode & 0o022:
-        what = f"{path} names a program that root runs, and others can change it"
-        raise StoreUnavailable(what, hint=f"chown root {quote(str(path))}; chmod 600 {quote(str(path))}")
+        message = f"{path} names a program that root runs, and others can change it"
+        raise StoreUnavailable(message, hint=f"chown root {quote(str(path))}; chmod 600 {quote(str(path))}")
     try:
         table = json.loads(content)
     except (ValueError, RecursionError):
         raise StoreUnavailable(f"{path} is not JSON", hint=_SET_UP) from None
     try:
-        plugin = Plugin.parse(table)
+        plugin = ExecPlugin.parse(table)
     except ValueError as error:
         raise StoreUnavailable(f"the exec plug-in in {path} {error}", hint=_SET_UP) from None
     if not plugin.program.startswith("/"):

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells people which nodes are silent, and which have left the cluster. No grant and no fencing may go by this.
+"""Estimates, for people, which nodes are silent and which have left the cluster.
 
-For a lease, a node is live until this process has watched it for a ttl. For people, a last renewal that is older by
-the wall clock is enough, unless this process has seen the node renew: then one of the two clocks is wrong.
+No grant and no fencing may depend on this.
+
+For a lease, a node is live until this process has watched it for a ttl. For people, a last renewal that is older by the
+wall clock is enough, unless this process has seen the node renew: then one of the two clocks is wrong.
 
 A keeper renews without its Node too. So if a node is silent and its Node was deleted, the machine is off or no longer
 runs this product. The second takes ``enforcerd --detach``, which the node has then told.
@@ -16,29 +18,32 @@ from datetime import UTC, datetime
 
 from enforcer.model.deadlines import SECOND_NS, margin_s
 from enforcer.model.lease import NodeRecord
-from enforcer.model.node_state import Gate
-from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.model.node_state import GateState
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
 from enforcer.stores.kubernetes.nodes.stances import DEPARTED, SILENT, state_in
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
-from enforcer.stores.kubernetes.sessions import Sessions, node_path
+from enforcer.stores.kubernetes.sessions import SessionTracker, node_path
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
 _KEEP_NS = 300 * SECOND_NS  # for which an answer about a Node is used
 
 
-class Absences:
-    """Remembers for a while which Nodes are deleted."""
+class AbsenceEstimator:
+    """Classifies absent nodes, and remembers for a while which Nodes are deleted."""
 
-    def __init__(self, api: Api, sessions: Sessions) -> None:
+    def __init__(self, api: KubernetesApi, sessions: SessionTracker) -> None:
         self._api = api
         self._sessions = sessions
         self._deleted: dict[str, tuple[bool, int]] = {}  # by node, and until when that is believed
 
-    async def of(self, record: NodeDisk) -> str:
-        """Read a node's session. Return SILENT, DEPARTED, or "" if its record is true. Raises StoreUnavailable."""
+    async def absence_of(self, record: NodeDisk) -> str:
+        """Read a node's session, and return SILENT, DEPARTED, or "" if its record is current.
+
+        Raises StoreUnavailable.
+        """
         node = record.holder.node
-        await self._sessions.witness([node])
+        await self._sessions.read_liveness([node])
         session = self._sessions.last(node)
         if session is not None and not self._is_silent(session):
             self._deleted.pop(node, None)
@@ -46,7 +51,10 @@ class Absences:
         return DEPARTED if await self._has_departed(node, record.entries, record.holder.boot_id) else SILENT
 
     async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
-        """See TellsAbsences. It goes by the sessions as the look has read them."""
+        """Mark the nodes that seem silent, and leave out those that have left.
+
+        It uses the sessions as the snapshot has read them.
+        """
         found = []
         for record in records:
             holder = record.holder
@@ -78,4 +86,4 @@ class Absences:
             self._deleted = {name: each for name, each in self._deleted.items() if boot_ns() < each[1]}
             self._deleted[node] = is_deleted, boot_ns() + _KEEP_NS
         state = state_in(entries, boot_id) if is_deleted else None
-        return is_deleted and (state is None or state.gate is not Gate.OFF)
+        return is_deleted and (state is None or state.gate is not GateState.OFF)

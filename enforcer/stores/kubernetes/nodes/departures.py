@@ -17,68 +17,73 @@ import logging
 from collections.abc import Callable, Mapping
 
 from enforcer.model.disks import disk_facts
-from enforcer.model.lease import UNHEARD, UNREADABLE, Holder, Lease, NodeRecord
-from enforcer.model.node_state import Gate, Guard
-from enforcer.stores.kubernetes.connection.api import GROUP, Api, Json
-from enforcer.stores.kubernetes.disk_leases import DiskLeases
+from enforcer.model.lease import UNREADABLE, UNREPORTED, Holder, Lease, NodeRecord
+from enforcer.model.node_state import GateState, GuardLevel
+from enforcer.stores.kubernetes.connection.api import GROUP, Json, KubernetesApi
+from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
 from enforcer.stores.kubernetes.nodes import ring
 from enforcer.stores.kubernetes.nodes.stances import state_in
-from enforcer.stores.kubernetes.nodes.standing import Standing
+from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
 from enforcer.stores.kubernetes.own_record import SEES, OwnRecord
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
-from enforcer.stores.kubernetes.sessions import Sessions, node_path
+from enforcer.stores.kubernetes.sessions import SessionTracker, node_path
 from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
-TTLS_BETWEEN_LOOKS = 3
+TTLS_BETWEEN_SCANS = 3
 _DONE = f"is.{GROUP}/retired"  # its NodeDisk is gone too, so nobody lists it any more
 
 
-class Departures:
-    """It has readers of its own, because no grant may go by a read that can be old.
+class NodeRetirer:
+    """Retires the nodes that have left the cluster.
 
-    ``retired(sentence)`` hears of each retirement by this node.
+    It has readers of its own, because no grant may depend on a read that can be old. ``on_retired(sentence)`` is called
+    for each retirement by this node.
     """
 
-    def __init__(self, api: Api, me: Holder, standing: Standing, retired: Callable[[str], None]) -> None:
+    def __init__(
+        self, api: KubernetesApi, me: Holder, readiness: StoreReadiness, on_retired: Callable[[str], None]
+    ) -> None:
         self._api = api
         self._me = me
-        self._standing = standing
-        self._retired = retired
+        self._readiness = readiness
+        self._on_retired = on_retired
         self._records = OwnRecord(api, me)
-        self._successors = Sessions(api, me)
-        self._within = ring.WHOLE >> 12  # it widens, so that no start lists a large cluster
-        self._troubles: set[str] = set()
+        self._successors = SessionTracker(api, me)
+        self._within = ring.FULL_CIRCLE >> 12  # it widens, so that no start lists a large cluster
+        self._logged_problems: set[str] = set()
 
-    async def look(self) -> None:
-        """Retire those in this node's stretch of the ring. Raises nothing."""
-        sessions, troubles = Sessions(self._api, self._me), set()
+    async def scan(self) -> None:
+        """Retire the departed nodes in this node's stretch of the ring. Raises nothing."""
+        sessions, problems = SessionTracker(self._api, self._me), set()
         try:
             await self._measure_stretch()
-            settled = await sessions.only(ring.following(self._me.node, self._within, f"{ring.SETTLED},!{_DONE}"))
+            settled = await sessions.list_and_track(
+                ring.selectors_after(self._me.node, self._within, f"{ring.SETTLED},!{_DONE}")
+            )
         except EnforcerError:
             return  # the round reports a store that does not answer
         for session in settled:
             try:
                 await self._retire(sessions, session)
             except EnforcerError as error:
-                troubles.add(str(error))
-        for trouble in sorted(troubles - self._troubles):
-            log.info("a node that may have left is not retired: %s", trouble)
-        self._troubles = troubles
+                problems.add(str(error))
+        for problem in sorted(problems - self._logged_problems):
+            log.info("a node that may have left is not retired: %s", problem)
+        self._logged_problems = problems
 
     async def _measure_stretch(self) -> None:
         node = self._me.node
         while True:
-            found = await self._successors.only(ring.following(node, self._within, ring.RETIRING))
+            found = await self._successors.list_and_track(ring.selectors_after(node, self._within, ring.RETIRING))
             if running := [each.holder.node for each in found if self._successors.left_s(each)]:
                 self._within = max(1, min(ring.distance(node, each) for each in running))
                 return
-            if self._within == ring.WHOLE:
+            if self._within == ring.FULL_CIRCLE:
                 return
-            self._within = min(ring.WHOLE, 4 * self._within)
+            self._within = min(ring.FULL_CIRCLE, 4 * self._within)
 
-    async def only_fenced(
+    async def luns_with_only_fenced_peers(
         self, seen: Mapping[str, frozenset[str]], counts: Callable[[str, NodeRecord], bool] = lambda *_: True
     ) -> dict[str, frozenset[str]]:
         """Select the LUNs that no other node sees unless it is fenced. Raises EnforcerError.
@@ -86,7 +91,7 @@ class Departures:
         ``seen`` has only the neighbours, and one of those may stand for any number of other nodes.
         Of those other nodes, only the ones must be fenced for which ``counts(lun, record)`` holds.
         """
-        sessions = Sessions(self._api, self._me)
+        sessions = SessionTracker(self._api, self._me)
 
         async def fenced(node: str) -> NodeSession | None:
             session = sessions.last(node) or await sessions.get(node, lenient=True)
@@ -109,11 +114,11 @@ class Departures:
 
     async def retire(self, node: str) -> bool:
         """Retire one node, if that is due. True if it is retired now. Raises EnforcerError."""
-        sessions = Sessions(self._api, self._me)
+        sessions = SessionTracker(self._api, self._me)
         session = await sessions.get(node, lenient=True)
         return session is not None and await self._retire(sessions, session)
 
-    async def _retire(self, sessions: Sessions, session: NodeSession) -> bool:
+    async def _retire(self, sessions: SessionTracker, session: NodeSession) -> bool:
         node, labels = session.holder.node, session.stored.metadata.get("labels") or {}
         if not session.holder.boot_id or ring.SETTLED not in labels:
             return False
@@ -134,11 +139,14 @@ class Departures:
             return False
         await sessions.change(done, labels=[ring.SETTLED, _DONE])
         why = "it was fenced" if _is_fenced(session) else "it is silent and had nothing in use"
-        self._retired(f"{node} is retired: its Node was deleted, and {why}")
+        self._on_retired(f"{node} is retired: its Node was deleted, and {why}")
         return True
 
     async def _is_idle(self, session: NodeSession, record: NodeDisk | None) -> bool:
-        """Tell whether no boot that a node's records name can write. An earlier one may be another machine's."""
+        """Return True if no boot that a node's records name can write.
+
+        An earlier one may be another machine's.
+        """
         if record is None:
             return _is_fenced(session)
         boots = {use.boot_id for use in record.uses}
@@ -156,24 +164,27 @@ class Departures:
         return True
 
     async def _remove_leases(self, session: NodeSession) -> bool:
-        """Remove those of boots that are over. False, and nothing is removed, unless the node can be retired."""
-        node, disk_leases = session.holder.node, DiskLeases(self._api, self._me.node)
+        """Remove the node's leases of boots that are over.
 
-        def goes(lease: Lease) -> bool:
+        False, and nothing is removed, unless the node can be retired.
+        """
+        node, disk_leases = session.holder.node, DiskLeaseObjects(self._api, self._me.node)
+
+        def is_removable(lease: Lease) -> bool:
             return lease.holder.node == node and _is_over(session, lease.holder.boot_id)
 
-        disks = await disk_leases.all(node)
-        if any(lease.holder.node == node and not goes(lease) for disk in disks for lease in disk.leases):
+        disks = await disk_leases.read_all(node)
+        if any(lease.holder.node == node and not is_removable(lease) for disk in disks for lease in disk.leases):
             return False
-        await self._standing.check()  # after all reads: a restored store may lack a lease
-        if self._standing.joining or await self._api.get(node_path(node)) is not None:
+        await self._readiness.check()  # after all reads: a restored store may lack a lease
+        if self._readiness.join_wait_reason or await self._api.get(node_path(node)) is not None:
             return False
         for disk in disks:
-            await disk_leases.remove(disk.stored.of, goes)
+            await disk_leases.remove(disk.stored.of, is_removable)
         return True
 
     async def _others_on(self, lun: str, node: str) -> list[NodeDisk]:
-        return [x for x in await self._records.others(SEES, lun, since=0, lenient=True) if x.holder.node != node]
+        return [x for x in await self._records.list_records(SEES, lun, since=0, lenient=True) if x.holder.node != node]
 
 
 def _is_fenced(session: NodeSession) -> bool:
@@ -185,25 +196,38 @@ def _is_over(session: NodeSession, boot_id: str) -> bool:
 
 
 def _is_off_since_a_rebuild(session: NodeSession) -> bool:
-    """That confirmation is for all boots of the node. A renewal clears ``unheard``."""
-    return bool(session.unheard) and UNHEARD + session.unheard in session.fenced
+    """Return True if the node was confirmed off during a rebuild.
+
+    That confirmation is for all boots of the node. A renewal clears ``unheard``.
+    """
+    return bool(session.unheard) and UNREPORTED + session.unheard in session.fenced
 
 
 def _facts_for_last_boot(session: NodeSession) -> dict[str, Json]:
-    """Give a confirmation for a rebuild to the last boot too. The marks on its disks are excused only by that boot."""
+    """Extend a confirmation for a rebuild to the last boot.
+
+    The marks on its disks are excused only by that boot.
+    """
     if not _is_off_since_a_rebuild(session):
         return {}
     facts = session.stored.spec["fenced"]
-    return {"fenced": {session.holder.boot_id: facts[UNHEARD + session.unheard]} | facts}
+    return {"fenced": {session.holder.boot_id: facts[UNREPORTED + session.unheard]} | facts}
 
 
 def _was_drained(record: NodeDisk) -> bool:
-    """True if its boot enforced, and has said that it uses no disk but its system's. No node before 0.5.0 says so."""
-    told, state = disk_facts.read(record.entries), state_in(record.entries, record.holder.boot_id)
-    if state is None or state.gate is not Gate.ON or state.mode != "enforce":
+    """Return True if its boot enforced, and published that it uses no disk but its system's.
+
+    No node before 0.5.0 publishes that.
+    """
+    published, state = disk_facts.read(record.entries), state_in(record.entries, record.holder.boot_id)
+    if state is None or state.gate is not GateState.ON or state.mode != "enforce":
         return False
     guards = {guard for lun in state.guards.values() for guard in (lun.whole, *(each for _, each in lun.parts))}
-    return Guard.AUDIT not in guards and told.unleased == frozenset() and all(use.system for use in told.uses)
+    return (
+        GuardLevel.AUDIT not in guards
+        and published.unleased == frozenset()
+        and all(use.system for use in published.uses)
+    )
 
 
 def _system_luns(record: NodeDisk) -> set[str]:
@@ -212,6 +236,6 @@ def _system_luns(record: NodeDisk) -> set[str]:
 
 def _other_names(record: NodeDisk | None) -> list[str]:
     """Pick the entries that tie the marks on its disks to a node. Its fencing must still excuse those."""
-    told = disk_facts.read(record.entries if record else ())
-    named = disk_facts.Published(frozenset(), host=told.host, system_id=told.system_id)
-    return sorted(named.entries()) if told.host or told.system_id else []
+    published = disk_facts.read(record.entries if record else ())
+    named = disk_facts.PublishedFacts(frozenset(), host=published.host, system_id=published.system_id)
+    return sorted(named.entries()) if published.host or published.system_id else []

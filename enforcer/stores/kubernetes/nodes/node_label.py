@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The label of a Node whose gate is in force. A kubelet may set it on its own Node: it lies outside kubernetes.io."""
+"""The label of a Node whose gate is in force.
+
+A kubelet may set it on its own Node: it lies outside kubernetes.io.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,19 @@ import asyncio
 import shlex
 from collections.abc import Collection
 
-from enforcer.settings import Store
-from enforcer.stores.kubernetes.connection.api import GROUP, Api, Json
+from enforcer.settings import StoreSettings
+from enforcer.stores.kubernetes.connection.api import GROUP, Json, KubernetesApi
 from enforcer.stores.kubernetes.nodes.node_info import node_info
-from enforcer.stores.kubernetes.objects import reading
+from enforcer.stores.kubernetes.objects import decoding
 from enforcer.stores.kubernetes.sessions import node_path
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
 LABEL = f"{GROUP}/enforcing"
-WITHIN_S = 15.0  # for a removal, with the run of an exec plug-in
+TIMEOUT_S = 15.0  # for a removal, with the run of an exec plug-in
 
 
-async def set_label(api: Api, node: str, *, enforcing: bool, boot_ids: Collection[str] = ()) -> bool:
+async def set_label(api: KubernetesApi, node: str, *, enforcing: bool, boot_ids: Collection[str] = ()) -> bool:
     """Write the label, unless it is right. False if there is no such Node. Raises StoreUnavailable.
 
     With ``boot_ids``, a Node that has none of them counts as missing: it may be that of another machine.
@@ -29,7 +32,7 @@ async def set_label(api: Api, node: str, *, enforcing: bool, boot_ids: Collectio
         return False
     wanted = "true" if enforcing else None
     metadata: Json = {"labels": {LABEL: wanted}}
-    with reading("Node", node):
+    with decoding("Node", node):
         if (found["metadata"].get("labels") or {}).get(LABEL) == wanted:
             return True
         if boot_ids:
@@ -38,34 +41,34 @@ async def set_label(api: Api, node: str, *, enforcing: bool, boot_ids: Collectio
     return await api.send("PATCH", node_path(node), patch, otherwise=("NotFound", "Conflict")) is not None
 
 
-async def take_off(api: Api, node: str) -> str:
+async def remove_label(api: KubernetesApi, node: str) -> str:
     """Remove the label. Returns "", or a sentence with the command that does it. Raises nothing."""
     try:
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await api.authenticate()
             await set_label(api, node, enforcing=False)
     except (EnforcerError, TimeoutError) as error:
-        return by_hand(node, str(error) or "the API server did not answer")
+        return manual_removal_advice(node, str(error) or "the API server did not answer")
     return ""
 
 
-def take_off_now(store: Store, node: str) -> str:
-    """Do :func:`take_off` for a program without an event loop."""
+def remove_label_blocking(store: StoreSettings, node: str) -> str:
+    """Run :func:`remove_label` for a program without an event loop."""
 
     async def run() -> str:
         try:
-            api = Api(store)
+            api = KubernetesApi(store)
         except EnforcerError as error:
-            return by_hand(node, str(error))
+            return manual_removal_advice(node, str(error))
         try:
-            return await take_off(api, node)
+            return await remove_label(api, node)
         finally:
             await api.close()
 
     return asyncio.run(run())
 
 
-def by_hand(node: str, why: str) -> str:
-    """Say why the label may have stayed, and how to remove it."""
+def manual_removal_advice(node: str, why: str) -> str:
+    """Explain why the label may have stayed, and how to remove it."""
     command = shlex.join(["kubectl", "label", "node", node, f"{LABEL}-"])
     return for_terminal(f"the Node {node} may still be labelled as enforcing ({why}); run: {command}", 2048)

@@ -15,12 +15,12 @@ from dataclasses import replace
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied, HeldLease, Lease, Liveness
-from enforcer.stores.claims import may_take_over, refusal
+from enforcer.stores.claims import make_refusal, may_take_over
 from enforcer.stores.kubernetes.connection.api import Json
-from enforcer.stores.kubernetes.objects import label, reading, text, texts
+from enforcer.stores.kubernetes.objects import decoding, label, text, texts
 from enforcer.stores.kubernetes.own_record import ASKS
-from enforcer.stores.kubernetes.parts import Parts
-from enforcer.stores.kubernetes.records import NodeDisk, oldest, place
+from enforcer.stores.kubernetes.parts import StoreParts
+from enforcer.stores.kubernetes.records import NodeDisk, lease_identity, oldest_leases
 from enforcer.stores.kubernetes.sessions import TAINT
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
@@ -28,13 +28,16 @@ from enforcer.util.escape import for_terminal
 
 log = logging.getLogger(__name__)
 _POLL_S = 0.3
-_MOST_CHARACTERS = 200  # of an answer
+_MAX_CHARACTERS = 200  # of an answer
 
 
-class Questions:
-    """An answer is "" if all is well, and otherwise a clause for people. Every method raises StoreUnavailable."""
+class PodQuestions:
+    """Asks and answers the questions about pods.
 
-    def __init__(self, parts: Parts) -> None:
+    An answer is "" if all is well, and otherwise a clause for people. Every method raises StoreUnavailable.
+    """
+
+    def __init__(self, parts: StoreParts) -> None:
         self._parts = parts
         self._own = parts.own
         self._waiting: dict[str, Sequence[HeldLease]] = {}  # by question, the holders that a caller waits for
@@ -43,19 +46,24 @@ class Questions:
         """Read the leases of other nodes on these resources, without those that are proven silent."""
         parts = self._parts
         since = (await self._own.read()).stored.version
-        state = await parts.standing.state()  # a stopped store may lack a holder
+        state = await parts.readiness.state()  # a stopped store may lack a holder
         leases: list[Lease] = []
         for lun in sorted({resource.lun for resource in resources}):
-            async with parts.disk_leases.turn([lun]):
-                there = disk.leases if (disk := await parts.disk_leases.get(lun)) else ()
-            leases += [*there, *await parts.only_copied(lun, there, state, since)]
-        theirs = [x for x in oldest(leases) if not self._own.is_mine(x) and any(map(x.resource.meets, resources))]
-        witness = await parts.witness({lease.holder.node for lease in theirs})
-        return [held for held in map(witness.held, theirs) if not may_take_over(held)]
+            async with parts.disk_leases.locked([lun]):
+                stored = disk.leases if (disk := await parts.disk_leases.get(lun)) else ()
+            leases += [*stored, *await parts.leases_only_in_copies(lun, stored, state, since)]
+        theirs = [
+            x for x in oldest_leases(leases) if not self._own.is_mine(x) and any(map(x.resource.overlaps, resources))
+        ]
+        liveness = await parts.read_liveness({lease.holder.node for lease in theirs})
+        return [held for held in map(liveness.with_liveness, theirs) if not may_take_over(held)]
 
     async def ask(self, holders: Sequence[HeldLease], until_ns: int) -> Denied | None:
-        """Ask these holders, and wait until that time of the boot clock. The refusal, unless all is well with each."""
-        if stranded := _stranded(holders):
+        """Ask these holders, and wait until that time of the boot clock.
+
+        It returns a refusal, unless all is well with each.
+        """
+        if stranded := _refusal_if_stranded(holders):
             return stranded
         question = os.urandom(8).hex()
         self._waiting[question] = holders
@@ -75,26 +83,28 @@ class Questions:
     async def _await_answers(self, question: str, silent: Sequence[HeldLease], until_ns: int) -> Denied | None:
         while True:
             late = boot_ns() >= until_ns
-            unsure = late
+            uncertain = late
             for held in silent:
                 stored = await self._own.objects.get(held.lease.holder.node)
                 record = NodeDisk.read(stored) if stored else None
                 copies = record.copies.get(held.lease.resource.lun, ()) if record else ()
-                if record is None or place(held.lease) not in map(place, copies):
-                    unsure = True  # it may be giving its lease back, and will not answer then
+                if record is None or lease_identity(held.lease) not in map(lease_identity, copies):
+                    uncertain = True  # it may be giving its lease back, and will not answer then
                 elif answer := _answer_in(record, question):
                     return _objection(held, answer, "its kubelet must end that use")
                 elif answer is not None:
                     silent = [other for other in silent if other is not held]
-            if silent and unsure:
-                asked = {place(held.lease) for held in silent}
+            if silent and uncertain:
+                asked = {lease_identity(held.lease) for held in silent}
                 now = await self.holders({held.lease.resource for held in silent})
-                silent = [held for held in now if place(held.lease) in asked]
+                silent = [held for held in now if lease_identity(held.lease) in asked]
             if not silent:
                 return None
             if late:
                 why = "has not confirmed that its pod still exists"
-                return _stranded(silent) or _objection(silent[0], why, "it must run enforcerd and reach the API server")
+                return _refusal_if_stranded(silent) or _objection(
+                    silent[0], why, "it must run enforcerd and reach the API server"
+                )
             await asyncio.sleep(_POLL_S)
 
     async def withdraw(self) -> None:
@@ -108,7 +118,7 @@ class Questions:
         asked: dict[str, frozenset[ResourceId]] = {}
         for stored in await self._own.objects.all(label(ASKS, me), since=0):
             try:
-                with reading(stored.kind, stored.of):
+                with decoding(stored.kind, stored.of):
                     for question, resources in stored.spec["asks"][me].items():
                         asked[question] = frozenset(map(ResourceId.parse, texts(resources)))
             except StoreUnavailable as error:  # one record must not keep the others waiting
@@ -119,13 +129,16 @@ class Questions:
         return {question: resources for question, resources in asked.items() if question not in given}
 
     async def answer(self, answers: Mapping[str, str]) -> None:
-        """Write answers. What they say must have been read after :meth:`unanswered` has told their questions."""
+        """Write answers.
+
+        Their facts must have been read after :meth:`unanswered` has returned their questions.
+        """
         await self._own.change(lambda now: {"answers": {**_answers(now), **answers}})
 
 
 def _answer_in(record: NodeDisk, question: str) -> str | None:
     """Read a holder's answer; None if it has given none yet."""
-    with reading(record.stored.kind, record.holder.node):
+    with decoding(record.stored.kind, record.holder.node):
         answer = record.stored.spec.get("answers", {}).get(question)
         return None if answer is None else text(answer)
 
@@ -135,17 +148,17 @@ def _answers(record: NodeDisk) -> Json:
     return found if isinstance(found, dict) else {}
 
 
-def _stranded(holders: Sequence[HeldLease]) -> Denied | None:
+def _refusal_if_stranded(holders: Sequence[HeldLease]) -> Denied | None:
     stranded = tuple(held for held in holders if held.liveness is not Liveness.LIVE)
-    return refusal(stranded) if stranded else None
+    return make_refusal(stranded) if stranded else None
 
 
 def _objection(held: HeldLease, why: str, remedy: str) -> Denied:
-    denied = refusal((held,))
+    denied = make_refusal((held,))
     node = held.lease.holder.node
     taint = f"kubectl taint node {node} {TAINT}=nodeshutdown:NoExecute"
     return replace(
         denied,
-        reason=f"{denied.reason}, and {node} {for_terminal(why, _MOST_CHARACTERS)}",
+        reason=f"{denied.reason}, and {node} {for_terminal(why, _MAX_CHARACTERS)}",
         remedy=f"look at {node}: {remedy}; or once {node} is switched off: {taint}",
     )

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Checks that this node may use the store: it has its session, the store is not stopped, and the others could stop it.
+"""Checks that this node may use the store.
+
+It must have its session, the store must not be stopped, and the others must have had the chance to stop it.
 
 A node that was away cannot tell a restored copy from the real store, because it has seen nothing that the copy lacks.
 So it waits with its first grant until every running keeper has renewed once, and every daemon has had a round.
@@ -14,11 +16,11 @@ from enforcer.model.deadlines import ROUND_S, Deadlines
 from enforcer.model.lease import Holder
 from enforcer.node.session import NO_SESSION, SessionFacts
 from enforcer.stores.kubernetes.connection.api import WEBHOOK
-from enforcer.stores.kubernetes.mark import Mark, read_mark
-from enforcer.stores.kubernetes.nodes.stops import Stops
+from enforcer.stores.kubernetes.mark import RenewalMark, read_mark
+from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.own_record import OwnRecord
 from enforcer.stores.kubernetes.records import NodeSession, StoreState
-from enforcer.stores.kubernetes.sessions import Sessions
+from enforcer.stores.kubernetes.sessions import SessionTracker
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import (
     REBUILD,
@@ -30,17 +32,20 @@ from enforcer.util.errors import (
     StoreUnavailable,
 )
 
-KEEPER = "systemctl status enforcer-keeper"
+KEEPER_HINT = "systemctl status enforcer-keeper"
 
 
-class Standing:
-    """``facts()``: the keeper's session, None while there is none. Every request raises StoreUnavailable."""
+class StoreReadiness:
+    """The checks that this node may use the store.
+
+    ``facts()``: the keeper's session, None while there is none. Every request raises StoreUnavailable.
+    """
 
     def __init__(
         self,
         me: Holder,
-        sessions: Sessions,
-        stops: Stops,
+        sessions: SessionTracker,
+        stops: StoreStops,
         own: OwnRecord,
         deadlines: Deadlines,
         run_dir: Path,
@@ -52,15 +57,15 @@ class Standing:
         self.base = 0  # of the last state under which this node could use the store
 
     def reached_since_ns(self) -> int:
-        """Boot clock since which the keeper reaches the store without a gap; 0 if it does not now."""
+        """Return the boot time since which the keeper reaches the store without a gap; 0 if it does not."""
         try:
             mark = read_mark(self._run_dir)
         except StoreUnavailable:
-            mark = Mark()
+            mark = RenewalMark()
         return mark.since_ns if boot_ns() - mark.reached_ns <= self._deadlines.ttl_s / 2 * 1e9 else 0
 
     @property
-    def joining(self) -> str:
+    def join_wait_reason(self) -> str:
         """The reason why grants wait; "" if they do not."""
         since_ns = self.reached_since_ns()
         if not self.join_s or (since_ns and boot_ns() >= since_ns + self.join_s * 1e9):
@@ -96,12 +101,15 @@ class Standing:
         if found is not None and self._me.boot_id in found.fenced:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if self._facts() is None:
-            raise SessionMissing(NO_SESSION, hint=f"{KEEPER}; {WEBHOOK}")
+            raise SessionMissing(NO_SESSION, hint=f"{KEEPER_HINT}; {WEBHOOK}")
         if found is None or found.holder != self._me:
-            raise SessionEnded(NO_SESSION, hint=KEEPER)
+            raise SessionEnded(NO_SESSION, hint=KEEPER_HINT)
         return state
 
 
 def is_deposed(me: Holder, session: NodeSession | None) -> bool:
-    """Tell from its node's session whether others may take a boot's leases: it is fenced, or a copy has replaced it."""
+    """Return True if others may take a boot's leases: it is fenced, or a copy has replaced it.
+
+    ``session`` is that of its node.
+    """
     return session is not None and (me.boot_id in session.fenced or me.boot_id in (session.holder.after or ()))

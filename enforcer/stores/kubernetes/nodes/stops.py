@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Stops all grants of a store that went back in time, and ends the stop. Every method raises StoreUnavailable."""
+"""Stops all grants of a store that went back in time, and ends the stop.
+
+Every method raises StoreUnavailable.
+"""
 
 from __future__ import annotations
 
 import logging
 import os
 
-from enforcer.stores.kubernetes.connection.api import Api
-from enforcer.stores.kubernetes.objects import Objects
+from enforcer.stores.kubernetes.connection.api import KubernetesApi
+from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import StoreState
 from enforcer.util.errors import REBUILD
 
@@ -15,11 +18,11 @@ log = logging.getLogger(__name__)
 NAME = "store"
 
 
-class Stops:
+class StoreStops:
     """Reads and writes the one StoreState."""
 
-    def __init__(self, api: Api) -> None:
-        self._objects = Objects(api, "StoreState", "name")
+    def __init__(self, api: KubernetesApi) -> None:
+        self._objects = ObjectClient(api, "StoreState", "name")
 
     async def read(self) -> StoreState:
         return StoreState.read(await self._objects.get(NAME))

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells a refused pod why, by an Event. The kubelet's own Event only says that the device is busy."""
+"""Reports the reason for a refusal to its pod, by an Event.
+
+The kubelet's own Event only says that the device is busy.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import CLAIM, POD, Lease, Liveness
 from enforcer.model.workload import READ_ONLY_MANY, Pod
 from enforcer.stores.etcd.records import utc_now
-from enforcer.stores.kubernetes.connection.api import Api, Json
+from enforcer.stores.kubernetes.connection.api import Json, KubernetesApi
 from enforcer.stores.kubernetes.objects import name_of
 from enforcer.stores.kubernetes.sessions import TAINT
 from enforcer.util.errors import StoreUnavailable
@@ -21,45 +24,50 @@ from enforcer.util.escape import for_terminal
 log = logging.getLogger(__name__)
 REASON, COMPONENT = "DiskLeaseRefused", "mount-enforcer"
 PAUSE_S = 5.0  # after each batch, because a kubelet tries again within a second at first
-MOST_WAITING = 200
-MOST_CHARACTERS = 1000
+MAX_WAITING = 200
+MAX_CHARACTERS = 1000
 
 
 def message(intent: Intent, verdict: Verdict, *, by_path: bool = True) -> str:
-    """Say which disk was refused, who has it, and what helps. ``by_path``: a path of the kubelet named the pod."""
+    """Describe which disk was refused, who has it, and what helps.
+
+    ``by_path``: a path of the kubelet named the pod.
+    """
     workload, disks = intent.workload, ", ".join(map(str, intent.device.resources if intent.device else ()))
     claim = f" of claim {workload.claim}" if workload and workload.claim else ""
     refused = "is refused" if verdict.effect is Effect.REFUSE else "would be refused"
-    said, remedies = f"Disk {disks}{claim} {refused}: {verdict.reason}", [verdict.remedy]
+    text, remedies = f"Disk {disks}{claim} {refused}: {verdict.reason}", [verdict.remedy]
     if verdict.waited is not None:  # with seconds or the number of a request, each try would be an Event of its own
         step = verdict.waited.unnumbered or verdict.waited.step
-        said = said.replace(str(verdict.waited), f"waited for {step}")
+        text = text.replace(str(verdict.waited), f"waited for {step}")
     for held in verdict.blocking[:1]:
         holder, pod = held.lease.holder, held.lease.facts.get(POD, "")
         if holder.node not in verdict.reason:  # a rule has put it in its own words
-            said += f" (node {holder.node}{f', pod {pod}' if pod else ''})"
+            text += f" (node {holder.node}{f', pod {pod}' if pod else ''})"
         elif pod not in verdict.reason:
-            said += f" (pod {pod})"
+            text += f" (pod {pod})"
         if held.liveness is Liveness.STRANDED and not held.namesake:
             taint = f"kubectl taint node {holder.node} {TAINT}=nodeshutdown:NoExecute"
             remedies = [f"once {holder.node} is switched off: {taint}", f"or on a node: {verdict.remedy}"]
         elif held.liveness is Liveness.LIVE and not verdict.remedy:
-            remedies = [_to_share(intent, held.lease, by_path=by_path) or _to_free(held.lease)]
+            remedies = [_sharing_advice(intent, held.lease, by_path=by_path) or _freeing_advice(held.lease)]
     if verdict.veto == "ext4-recovery" and intent.device:
         # Its own remedy needs the disk, which a driver may detach after each refusal.
         names = " ".join(sorted({name_of(resource.lun) for resource in intent.device.resources}))
         delete = f"kubectl delete --wait=false disklease {names}"
         remedies.append(f"or, if it is off or the volume was restored from a snapshot: {delete}")
-    return for_terminal("; ".join(filter(None, (said, *remedies))), MOST_CHARACTERS)
+    return for_terminal("; ".join(filter(None, (text, *remedies))), MAX_CHARACTERS)
 
 
-def _to_share(intent: Intent, lease: Lease, *, by_path: bool) -> str:
-    """Say why nodes do not share a claim that is meant for many; "" if that is not what keeps the pod out."""
+def _sharing_advice(intent: Intent, lease: Lease, *, by_path: bool) -> str:
+    """Explain why nodes do not share a claim that is meant for many; "" if that is not the cause."""
     workload = intent.workload
     if workload is None or not (workload.shares_block or READ_ONLY_MANY in workload.modes):
         return ""
     if intent.caller.comm == "cryptsetup":
-        return f"nodes cannot share a LUKS volume, because cryptsetup opens its disk for writing; {_to_free(lease)}"
+        return (
+            f"nodes cannot share a LUKS volume, because cryptsetup opens its disk for writing; {_freeing_advice(lease)}"
+        )
     if workload.block:
         return ""
     claim = lease.facts.get(CLAIM, "" if intent.read_only else workload.claim)
@@ -75,8 +83,11 @@ def _to_share(intent: Intent, lease: Lease, *, by_path: bool) -> str:
     )
 
 
-def _to_free(lease: Lease) -> str:
-    """A kubelet may not read the pods of other nodes, so the advice must hold for a deleted pod too."""
+def _freeing_advice(lease: Lease) -> str:
+    """Advise how to free the lease.
+
+    A kubelet may not read the pods of other nodes, so the advice must hold for a deleted pod too.
+    """
     node = lease.holder.node
     uses = f"enforcer uses {lease.resource}"
     if not (pod := lease.facts.get(POD)):
@@ -87,20 +98,23 @@ def _to_free(lease: Lease) -> str:
     )
 
 
-class Events:
-    """Writes behind the verdicts. The same refusal of the same pod is one Event with a count."""
+class PodEventWriter:
+    """Writes Events in the background, after the verdicts.
 
-    def __init__(self, api: Api, node: str) -> None:
+    The same refusal of the same pod is one Event with a count.
+    """
+
+    def __init__(self, api: KubernetesApi, node: str) -> None:
         self._api, self._node = api, node
         self._waiting: dict[tuple[Pod, str], int] = {}
         self._work = asyncio.Event()
 
-    def hear(self, intent: Intent, verdict: Verdict, *, by_path: bool = True) -> None:
-        """Take note of a verdict. ``by_path``: see :func:`message`."""
+    def on_verdict(self, intent: Intent, verdict: Verdict, *, by_path: bool = True) -> None:
+        """Queue the Events for a verdict that refuses. ``by_path``: see :func:`message`."""
         if intent.workload is None or verdict.effect is Effect.PERMIT:
             return
         for key in ((pod, message(intent, verdict, by_path=by_path)) for pod in intent.workload.pods):
-            if key in self._waiting or len(self._waiting) < MOST_WAITING:
+            if key in self._waiting or len(self._waiting) < MAX_WAITING:
                 self._waiting[key] = self._waiting.get(key, 0) + 1
         self._work.set()
 
@@ -109,15 +123,15 @@ class Events:
         while await self._work.wait():
             self._work.clear()
             batch, self._waiting = self._waiting, {}
-            for (pod, said), count in batch.items():
+            for (pod, text), count in batch.items():
                 try:
-                    await self._write(pod, said, count)
+                    await self._write(pod, text, count)
                 except StoreUnavailable as error:
                     log.warning("the pod %s gets no Event for its refusal: %s", pod, error)
             await asyncio.sleep(PAUSE_S)
 
-    async def _write(self, pod: Pod, said: str, count: int) -> None:
-        name = f"{pod.name[:200].rstrip('.-')}.{hashlib.sha256(f'{pod.uid} {said}'.encode()).hexdigest()[:16]}"
+    async def _write(self, pod: Pod, text: str, count: int) -> None:
+        name = f"{pod.name[:200].rstrip('.-')}.{hashlib.sha256(f'{pod.uid} {text}'.encode()).hexdigest()[:16]}"
         path, now = f"/api/v1/namespaces/{pod.namespace}/events", utc_now()
         event: Json = {
             "metadata": {"name": name},
@@ -130,7 +144,7 @@ class Events:
             },
             "type": "Warning",
             "reason": REASON,
-            "message": said,
+            "message": text,
             "source": {"component": COMPONENT, "host": self._node},
             "count": count,
             "firstTimestamp": now,

@@ -9,11 +9,11 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from enforcer.model.request_clock import left_s
+from enforcer.model.request_clock import remaining_s
 from enforcer.model.workload import Pod, Workload
-from enforcer.stores.kubernetes.connection.api import Api, Json
-from enforcer.stores.kubernetes.objects import reading, text, texts
-from enforcer.stores.kubernetes.workloads.volume_paths import Named, keys_of, named_by
+from enforcer.stores.kubernetes.connection.api import Json, KubernetesApi
+from enforcer.stores.kubernetes.objects import decoding, text, texts
+from enforcer.stores.kubernetes.workloads.volume_paths import PathReferences, keys_of, parse_paths
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
@@ -24,59 +24,61 @@ _INLINE = {"csi", "iscsi", "fc"}
 
 
 @dataclass(frozen=True, slots=True)
-class _Volume:
+class _PodVolume:
     """One volume of one pod."""
 
     keys: frozenset[str]
     workload: Workload
 
 
-class Pods:
+class PodLookup:
     """Remembers the volumes of this node's pods. A bound claim never changes its volume or its modes."""
 
-    def __init__(self, api: Api, node: str) -> None:
+    def __init__(self, api: KubernetesApi, node: str) -> None:
         self._api, self._node = api, node
-        self._volumes: dict[tuple[str, str], _Volume] = {}  # by the pod's uid and its name for the volume
+        self._volumes: dict[tuple[str, str], _PodVolume] = {}  # by the pod's uid and its name for the volume
         self._pending = set[str]()  # the uids of pods that wait for their start
-        self._turn, self._listed_ns, self._trouble = asyncio.Lock(), 0, ""
+        self._lock, self._listed_ns, self._last_problem = asyncio.Lock(), 0, ""
 
     async def find(self, paths: Iterable[str]) -> Workload | None:
-        """Find the workload; None if the paths name none, or the API server cannot tell.
+        """Find the workload; None if the paths name none, or the API server fails.
 
         Raises TimeoutError if that is only slow. The next call goes on with the claims that are not known yet.
         """
-        named, asked_ns = named_by(paths), boot_ns()
+        named, asked_ns = parse_paths(paths), boot_ns()
         if not named.keys:
             return None
-        found = self._known(named)
+        found = self._cached_workload(named)
         if found is not None and named.pods and named.pods == {pod.uid for pod in found.pods}:
             return found
-        within_s = FIND_S if found is not None else max(FIND_S, left_s() - _EARLIER_S)
+        within_s = FIND_S if found is not None else max(FIND_S, remaining_s() - _EARLIER_S)
         try:
-            async with asyncio.timeout(within_s), self._turn:
+            async with asyncio.timeout(within_s), self._lock:
                 if self._listed_ns < asked_ns:
-                    await self._list()
+                    await self._refresh()
         except StoreUnavailable as error:
-            self._complain(str(error))
+            self._warn_once(str(error))
         except TimeoutError:
-            if self._known(named) is None:
+            if self._cached_workload(named) is None:
                 raise
-        return self._known(named)
+        return self._cached_workload(named)
 
-    async def waiting(self) -> list[tuple[frozenset[str], Workload]]:
+    async def pending_volumes(self) -> list[tuple[frozenset[str], Workload]]:
         """List the volumes of the pods that have not started, each with its keys. Raises StoreUnavailable."""
-        async with self._turn:
-            await self._list()
+        async with self._lock:
+            await self._refresh()
         return [(each.keys, each.workload) for (uid, _), each in self._volumes.items() if uid in self._pending]
 
-    async def deleted(self, uids: Collection[str]) -> set[str]:
-        """Tell which of these pods Kubernetes counts as ended without the kubelet's word. Raises StoreUnavailable.
+    async def find_deleted(self, uids: Collection[str]) -> set[str]:
+        """Return those of these pods that Kubernetes counts as ended without the kubelet's confirmation.
+
+        Raises StoreUnavailable.
 
         A pod that is only terminating is not among them, nor one that has succeeded.
         """
         gone = set(uids)
-        for listed in await self._items():
-            with reading("Pod", "on this node"):
+        for listed in await self._list_pods():
+            with decoding("Pod", "on this node"):
                 namespace, name, uid = (text(listed["metadata"][key]) for key in ("namespace", "name", "uid"))
                 if uid not in gone:
                     continue
@@ -87,17 +89,20 @@ class Pods:
         self._volumes = {key: volume for key, volume in self._volumes.items() if key[0] not in gone}
         return gone
 
-    async def await_shared_block(self, bound: Iterable[str]) -> bool:
-        """Tell whether a pod has a shared block volume that none of these paths names. Raises StoreUnavailable."""
-        keys = named_by(bound).keys
-        async with self._turn:
-            await self._list()
+    async def has_unbound_shared_block(self, bound: Iterable[str]) -> bool:
+        """Return True if a pod has a shared block volume that none of these paths names.
+
+        Raises StoreUnavailable.
+        """
+        keys = parse_paths(bound).keys
+        async with self._lock:
+            await self._refresh()
         return any(each.workload.shares_block and not each.keys & keys for each in self._volumes.values())
 
-    async def _items(self) -> list[Json]:
+    async def _list_pods(self) -> list[Json]:
         return await self._api.items("/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, since=0)
 
-    def _known(self, named: Named) -> Workload | None:
+    def _cached_workload(self, named: PathReferences) -> Workload | None:
         found = [each.workload for each in self._volumes.values() if each.keys & named.keys]
         found = [each for each in found if not named.pods or each.pods[0].uid in named.pods]
         if not found:
@@ -108,11 +113,11 @@ class Pods:
         readers = frozenset(pod.uid for pod in pods) - {each.pods[0].uid for each in found if not each.readers}
         return Workload(pods, min(each.claim for each in found), modes, all(each.block for each in found), readers)
 
-    async def _list(self) -> None:
+    async def _refresh(self) -> None:
         began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
         pending = set[str]()
-        for item in await self._items():
-            with reading("Pod", "on this node"):
+        for item in await self._list_pods():
+            with decoding("Pod", "on this node"):
                 pod = Pod(*(text(item["metadata"][key]) for key in ("namespace", "name", "uid")))
                 if item.get("status", {}).get("phase") == "Pending" and "deletionTimestamp" not in item["metadata"]:
                     pending.add(pod.uid)
@@ -124,14 +129,14 @@ class Pods:
                 if volume := await self._volume(*wanted[key]):
                     self._volumes[key] = volume
             except StoreUnavailable as error:  # one claim must not hide the others
-                self._complain(str(error))
+                self._warn_once(str(error))
         self._pending = pending
         self._listed_ns = began_ns
 
-    async def _volume(self, pod: Pod, volume: Json) -> _Volume | None:
-        with reading("Pod", str(pod)):
+    async def _volume(self, pod: Pod, volume: Json) -> _PodVolume | None:
+        with decoding("Pod", str(pod)):
             if not _INLINE.isdisjoint(volume):
-                return _Volume(keys_of(volume["name"], volume), Workload((pod,)))
+                return _PodVolume(keys_of(volume["name"], volume), Workload((pod,)))
             name = f"{pod.name}-{volume['name']}" if "ephemeral" in volume else ""
             if not (name := volume.get("persistentVolumeClaim", {}).get("claimName", name)):
                 return None
@@ -144,15 +149,18 @@ class Pods:
             block = found["spec"].get("volumeMode") == "Block"
             readers = frozenset([pod.uid] if volume.get("persistentVolumeClaim", {}).get("readOnly") else ())
             workload = Workload((pod,), f"{pod.namespace}/{name}", modes, block, readers)
-            return _Volume(keys_of(bound, found["spec"]), workload)
+            return _PodVolume(keys_of(bound, found["spec"]), workload)
 
-    def _complain(self, why: str) -> None:
-        if why != self._trouble:
+    def _warn_once(self, why: str) -> None:
+        if why != self._last_problem:
             log.warning("the claim of a volume cannot be found, so its lease is exclusive: %s", why)
-        self._trouble = why
+        self._last_problem = why
 
 
 def _exists(pod: Json) -> bool:
-    """A finalizer can keep a pod that was deleted by force. The control plane fails the pods of a lost node."""
+    """Return True unless the pod was deleted by force, or has failed.
+
+    A finalizer can keep a pod that was deleted by force. The control plane fails the pods of a lost node.
+    """
     forced = pod["metadata"].get("deletionGracePeriodSeconds") == 0
     return not (forced or pod.get("status", {}).get("phase") == "Failed")

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from enforcer.stores.kubernetes.connection.api import Json
 
-LONGEST = 4096
+MAX_PATH_LENGTH = 4096
 _UID = r"(?P<uid>[0-9a-f]{8}-?(?:[0-9a-f]{4}-?){3}[0-9a-f]{12})"  # that of a static pod has no hyphens
 _PLUGIN, _KEY, _MAPPED = r"/plugins/kubernetes\.io", r"(?P<key>[^/]+)", rf"(?:/{_UID})?/?$"
 _TARGET = r"(?P<key>(?:iqn|eui|naa)\.[^/]{1,230}-lun-\d+)"
@@ -33,27 +33,30 @@ _LAYOUTS = tuple(
 )
 
 
-class Named(NamedTuple):
+class PathReferences(NamedTuple):
     """The keys of volumes and the uids of pods."""
 
     keys: frozenset[str]
     pods: frozenset[str]
 
 
-def named_by(paths: Iterable[str]) -> Named:
+def parse_paths(paths: Iterable[str]) -> PathReferences:
     """Read paths, and ignore those that are not the kubelet's."""
     keys, pods = set[str](), set[str]()
-    for path in (path for path in paths if len(path) <= LONGEST):
+    for path in (path for path in paths if len(path) <= MAX_PATH_LENGTH):
         for kind, layout in _LAYOUTS:
             if found := layout.search(path):
                 keys.add(f"{kind}:{found['key']}")
                 pods.update(filter(None, [found.groupdict().get("uid")]))
                 break
-    return Named(frozenset(keys), frozenset(pods))
+    return PathReferences(frozenset(keys), frozenset(pods))
 
 
 def keys_of(name: str, spec: Json) -> frozenset[str]:
-    """The keys of a PersistentVolume, or of a volume in a pod's spec. Raises KeyError, TypeError."""
+    """Return the keys of a PersistentVolume, or of a volume in a pod's spec.
+
+    Raises KeyError, TypeError.
+    """
     keys = {f"name:{name}"}
     if csi := spec.get("csi"):
         keys.add("handle:" + hashlib.sha256(csi.get("volumeHandle", "").encode()).hexdigest())

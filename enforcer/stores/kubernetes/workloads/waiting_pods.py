@@ -17,16 +17,16 @@ from enforcer.model.lease_facts import MAX_FACT
 from enforcer.model.workload import Workload
 
 #: One entry for each volume of each pod, with its keys (``volume_paths.py``).
-Waiting = Sequence[tuple[frozenset[str], Workload]]
+PendingVolumes = Sequence[tuple[frozenset[str], Workload]]
 
-_SHORTEST = 16  # a shorter name, such as "data", may be anybody's
-_LONGEST = 255
-_MOST_PREFIXES = 4
+_MIN_NAME_LENGTH = 16  # a shorter name, such as "data", may be anybody's
+_MAX_NAME_LENGTH = 255
+_MAX_PREFIXES = 4
 _SEPARATOR = re.compile(r"[-_:=]")
 
 
 def keys_in_names(intent: Intent) -> frozenset[str]:
-    """The keys of the volumes whose handle or name may end an argument, the target, or the name of a map.
+    """Return the keys of volumes whose handle or name may end an argument, the target or a map's name.
 
     Drivers put prefixes before it, as in ``luks-pvc-UUID``. A short name counts only below a plug-in's directory.
     """
@@ -34,20 +34,20 @@ def keys_in_names(intent: Intent) -> frozenset[str]:
     names = set[str]()
     for text in (intent.source, intent.target, *intent.arguments, *maps):
         last = text.rstrip("/").rpartition("/")[2]
-        if 0 < len(last) <= _LONGEST:
-            ends = [last[found.end() :] for found in _SEPARATOR.finditer(last)][:_MOST_PREFIXES]
-            names.update(name for name in (last, *ends) if len(name) >= _SHORTEST)
+        if 0 < len(last) <= _MAX_NAME_LENGTH:
+            ends = [last[found.end() :] for found in _SEPARATOR.finditer(last)][:_MAX_PREFIXES]
+            names.update(name for name in (last, *ends) if len(name) >= _MIN_NAME_LENGTH)
             names.update([last] if "/plugins/" in text else [])
     handles = (hashlib.sha256(os.fsencode(name)).hexdigest() for name in names)
     return frozenset([*(f"name:{name}" for name in names), *(f"handle:{handle}" for handle in handles)])
 
 
-def with_claim(waiting: Waiting, claims: Collection[str]) -> list[Workload]:
+def with_claim(waiting: PendingVolumes, claims: Collection[str]) -> list[Workload]:
     """Find the pods of the claims that leases name."""
     return _by_claim(workload for _, workload in waiting if workload.claim[:MAX_FACT] in claims)
 
 
-def with_key(waiting: Waiting, keys: frozenset[str]) -> list[Workload]:
+def with_key(waiting: PendingVolumes, keys: frozenset[str]) -> list[Workload]:
     """Find the pods of the one claim whose volume has such a key. If several have, none is known."""
     found = _by_claim(workload for own, workload in waiting if own & keys)
     return found if len(found) == 1 else []

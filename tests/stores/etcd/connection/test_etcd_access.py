@@ -23,11 +23,11 @@ from lab_access import no_secret_is_logged as no_secret_is_logged
 from lab_cluster import EtcdServer
 from lab_tls import PASSWORD, Pki, Secured, put
 
-from enforcer.settings import Store, StoreKind
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.http import tls as etcd_tls
-from enforcer.stores.http.http1 import Connection
+from enforcer.stores.http.http1 import HttpConnection
 from enforcer.stores.http.tls import Tls, TlsFiles
 
 ROOT = "/enforcer/test/"
@@ -76,8 +76,8 @@ def test_an_expired_client_certificate_is_named_with_its_date(etcd_cert: Secured
     assert told.hint == f"put a renewed one into {cert}"
 
 
-def test_http_and_https_mistaken_for_each_other_are_told(etcd: EtcdServer, etcd_cert: Secured) -> None:
-    plain = Store(kind=StoreKind.ETCD, endpoints=(etcd_cert.server.url.replace("https:", "http:"),))
+def test_a_mix_up_of_http_and_https_is_reported(etcd: EtcdServer, etcd_cert: Secured) -> None:
+    plain = StoreSettings(kind=StoreKind.ETCD, endpoints=(etcd_cert.server.url.replace("https:", "http:"),))
     assert "it hung up before any answer; does it want https, or" in str(refusal(plain, hangs_up=True))
     secure = replace(etcd_cert.store, endpoints=(etcd.url.replace("http:", "https:"),))
     assert "it hung up during the TLS handshake; does it speak TLS?" in str(refusal(secure, hangs_up=True))
@@ -101,17 +101,17 @@ def test_only_tls_1_2_and_newer_and_no_keys_for_eavesdroppers(
 def test_what_was_connected_under_older_certificates_is_not_used_again(
     etcd_cert: Secured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd_tls, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(etcd_tls, "REFRESH_INTERVAL_S", 0.0)
     own = Pki(tmp_path / "own", etcd_cert.pki.authority)
     cert, key = own.issue("node", "node-1.example")
-    opened: list[Connection] = []
-    connect = Connection.open
+    opened: list[HttpConnection] = []
+    connect = HttpConnection.open
 
-    async def count(*how: Any) -> Connection:
+    async def count(*how: Any) -> HttpConnection:
         opened.append(await connect(*how))
         return opened[-1]
 
-    monkeypatch.setattr(Connection, "open", count)
+    monkeypatch.setattr(HttpConnection, "open", count)
 
     async def scenario() -> None:
         access = EtcdAccess(replace(etcd_cert.store, cert=str(cert), key=str(key)))

@@ -9,8 +9,8 @@ from lab_tls import Pki
 from lab_waiting import LONG_S
 
 from enforcer.cli.doctor import node_checks
-from enforcer.frontend.control_client import Client
-from enforcer.settings import Store, StoreKind
+from enforcer.frontend.control_client import ControlClient
+from enforcer.settings import StoreKind, StoreSettings
 from enforcer.stores.etcd.connection import endpoints
 from tests.stores.etcd.test_etcd_setup import Host
 from tools.lab import pace
@@ -27,12 +27,12 @@ def server(tmp_path):
 
 def test_an_endpoint_is_a_finding_after_a_while_unless_all_are_down(server, etcd, monkeypatch):
     def down():
-        asyncio.run(watch.look())
+        asyncio.run(watch.refresh())
         return [each.subject for each in watch.findings()]
 
     server.start()
     wrong = [f"http://127.0.0.1:{free_ports(1)[0]}", etcd.command[etcd.command.index("--listen-peer-urls") + 1]]
-    store = Store(StoreKind.ETCD, endpoints=(server.url, *wrong))
+    store = StoreSettings(StoreKind.ETCD, endpoints=(server.url, *wrong))
     watch = endpoints.EndpointWatch(lambda: store)
     assert down() == down() == []
     monkeypatch.setattr(endpoints, "_DOWN_S", 0)
@@ -45,7 +45,7 @@ def test_an_endpoint_is_a_finding_after_a_while_unless_all_are_down(server, etcd
 
 def test_setup_status_and_doctor_name_the_certificates_that_expire_and_doctor_a_dead_endpoint(server, tmp_path):
     def expiring():
-        found = Client(node.socket).ask("status")["findings"]
+        found = ControlClient(node.socket).ask("status")["findings"]
         return {each["subject"] for each in found if each["code"] == "certificate-expires"}
 
     node = Host(tmp_path / "node", "node-1")
@@ -58,7 +58,9 @@ def test_setup_status_and_doctor_name_the_certificates_that_expire_and_doctor_a_
         said = node.set_up("--cluster", "a", "--new", "--etcd", url, dead, "--ca", pki.ca, "--cert", cert, "--key", key)
         assert f"{cert} expires on" in said
         pace.until(LONG_S, lambda: expiring() == {str(cert), url}, expiring)
-        warned = " ".join(x.sentence for x in node_checks.check(node.file, Client(node.socket)) if x.ok and x.remedy)
+        warned = " ".join(
+            x.sentence for x in node_checks.check(node.file, ControlClient(node.socket)) if x.ok and x.remedy
+        )
         assert all(part in warned for part in (f"{cert} expires", f"{url} expires", f"{dead} does not answer"))
         pki.issue("node", "node.example", days=90)
         assert expiring() == {url}

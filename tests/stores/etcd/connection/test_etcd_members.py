@@ -21,7 +21,7 @@ from enforcer import settings
 from enforcer.keeper import duties
 from enforcer.keeper.duties import Keeper
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Holder, LeaseStatus
 from enforcer.node.identity import holder, read_session
 from enforcer.stores.etcd.connection.api import Etcd
 from enforcer.stores.etcd.connection.client import EtcdClient
@@ -124,7 +124,7 @@ def test_a_lost_leader_costs_no_session_no_lease_and_no_deadline(nodes: Nodes, m
             held, session = await one.must_take("a"), one.session
             members.kill(leader) if how == "killed" else members.pause(leader)
             answer = await two.take("a")
-            assert isinstance(answer, Denied) and answer.standing is Standing.ELSEWHERE, answer
+            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
             assert "in use on node-1" in answer.reason
             assert (await two.must_take("b")).fresh, "the majority serves on"
             await one.renewals(5)
@@ -147,7 +147,7 @@ def test_a_session_that_the_store_ended_by_mistake_costs_no_lease(nodes: Nodes) 
             assert session is not None
             await Etcd(nodes.client()).lease_revoke(session.lease_id, budget_s=2)
             answer = await two.take("a")
-            assert isinstance(answer, Denied) and answer.standing is Standing.ELSEWHERE, answer
+            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
             await one.renewals(2)
             assert one.session is not None and one.session.create_revision > session.create_revision
             again = await one.must_take("a")
@@ -185,8 +185,8 @@ def test_members_that_answer_now_and_then_deny_in_time_and_never_say_free(nodes:
                 await asyncio.to_thread(pulses.join)
             assert all(isinstance(answer, Denied) for answer in answers), "a slow store is no free device"
             standings = {answer.standing for answer in answers if isinstance(answer, Denied)}
-            assert Standing.UNKNOWN in standings, "the pulses were felt"
-            assert standings <= {Standing.UNKNOWN, Standing.ELSEWHERE}
+            assert LeaseStatus.UNKNOWN in standings, "the pulses were felt"
+            assert standings <= {LeaseStatus.UNKNOWN, LeaseStatus.ELSEWHERE}
             await one.renewals(2)
             again = await one.must_take("a")
             assert (again.token, one.session) == (held.token, session)
@@ -212,7 +212,7 @@ def test_a_restart_of_all_members_keeps_sessions_and_tokens(nodes: Nodes, member
 
 
 @pytest.mark.parametrize("how", ["killed", "hung"])
-def test_a_lost_quorum_is_told_as_such_and_moves_no_deadline(nodes: Nodes, members: EtcdServer, how: str) -> None:
+def test_a_lost_quorum_is_reported_as_such_and_moves_no_deadline(nodes: Nodes, members: EtcdServer, how: str) -> None:
     said = "the lease store did not answer: it has no quorum now (1 of 3 members answers and knows no leader)"
     starved = tuple(f"the lease store did not answer: {why}" for why in ("it is out of reach (3 tried,", "no decision"))
 
@@ -232,7 +232,7 @@ def test_a_lost_quorum_is_told_as_such_and_moves_no_deadline(nodes: Nodes, membe
                     denied = await one.take(name, budget_s=1.0)
                     assert time.monotonic() - begun < 30
                     assert isinstance(denied, Denied)
-                    assert denied == Denied(Standing.UNKNOWN, denied.reason, remedy="enforcer doctor")
+                    assert denied == Denied(LeaseStatus.UNKNOWN, denied.reason, remedy="enforcer doctor")
                     assert denied.reason == said or denied.reason.startswith(starved), denied
                     reasons.append(denied.reason)
                 assert reasons[-1] == said, reasons

@@ -78,7 +78,7 @@ class NodeOne:
             self._access = EtcdAccess(chosen)
             me = holder("node-1", self.where / "run")
             self._store = make_etcd_store(self._access, self.cluster, me, session=lambda: self.session, ttl_s=10)
-        self._access.change(chosen)
+        self._access.reconfigure(chosen)
         answer = await self._store.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=30)
         await self._store.close()
         assert isinstance(answer, Granted), answer
@@ -99,8 +99,8 @@ async def until(true: Callable[[], object]) -> None:
 @pytest.fixture
 def one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeOne:
     monkeypatch.setattr(duties, "RETRY_S", 0.05)
-    monkeypatch.setattr("enforcer.stores.http.tls.LOOK_EVERY_S", 0.1)
-    monkeypatch.setitem(EtcdSession._look.__kwdefaults__, "budget_s", 0.5)
+    monkeypatch.setattr("enforcer.stores.http.tls.REFRESH_INTERVAL_S", 0.1)
+    monkeypatch.setitem(EtcdSession._read_owner.__kwdefaults__, "budget_s", 0.5)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # a keeper that does not heed it must not end the tests
     return NodeOne(tmp_path)
 
@@ -171,7 +171,7 @@ def test_endpoints_that_are_wrong_move_no_deadline_and_can_be_corrected(
     asyncio.run(scenario())
 
 
-def test_another_etcd_cluster_is_not_believed(
+def test_another_etcd_cluster_is_not_trusted(
     one: NodeOne, etcd: EtcdServer, members: Members, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:

@@ -14,7 +14,7 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, serve, until
 
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.etcd import session, store
 from enforcer.stores.etcd.connection.client import EtcdClient, Json
 
@@ -46,7 +46,7 @@ def test_with_slow_writes_leases_are_granted_and_sessions_last(tmp_path: Path, m
         assert await node.store.leases() == () and node.session.facts == facts
 
     try:
-        play(Cluster("etcd", server.url, access=replace(Store(), endpoints=(server.url,))), scenario)
+        play(Cluster("etcd", server.url, access=replace(StoreSettings(), endpoints=(server.url,))), scenario)
     finally:
         slow.terminate()
         slow.wait()
@@ -69,9 +69,9 @@ def test_an_idle_round_is_one_request_if_keys_come_without_their_lease(own_etcd:
 
     async def scenario(c: Cluster) -> None:
         node = await c.boot("node-1", client=Newer([own_etcd.url], per_try_s=30))  # its session is the newest record
-        await node.store.look()
+        await node.store.take_snapshot()
         before = node.client.calls
-        await node.store.look()
+        await node.store.take_snapshot()
         assert node.client.calls == before + 1
 
     play(quiet_cluster, scenario)

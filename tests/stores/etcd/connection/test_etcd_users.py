@@ -17,18 +17,18 @@ from lab_cluster import Cluster
 from lab_tls import PASSWORD, Secured, put, secured
 from lab_waiting import LONG_S
 
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.etcd.connection.api import put as put_op
 from enforcer.stores.etcd.connection.client import PER_TRY_S
-from enforcer.stores.http.http1 import Connection
+from enforcer.stores.http.http1 import HttpConnection
 from enforcer.util.errors import StoreUnavailable
 
 ROOT = "/enforcer/test/"
 
 
-def test_a_wrong_password_is_told_and_not_tried_again_at_once(
+def test_a_wrong_password_is_reported_and_not_tried_again_at_once(
     etcd_password: Secured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrong = tmp_path / "wrong"
@@ -90,7 +90,7 @@ def test_a_token_that_is_over_is_renewed_and_the_write_is_done_once(own: Secured
     play(Cluster("etcd", own.server.url, access=own.store), scenario)
 
 
-def test_an_expired_certificate_of_the_server_is_told(own: Secured) -> None:
+def test_an_expired_certificate_of_the_server_is_reported(own: Secured) -> None:
     own.pki.issue("server", "127.0.0.1", days=-1)  # etcd reads it again for each connection
     told = refusal(own.store)
     assert str(told).endswith("its certificate is not accepted: certificate has expired")
@@ -122,12 +122,12 @@ def test_many_calls_on_a_token_that_is_over_log_in_once(own: Secured, monkeypatc
 
 @pytest.mark.parametrize("own", [300], indirect=True)
 @pytest.mark.parametrize("writes", [False, True])
-def test_a_slow_member_is_heard_when_it_says_that_the_token_is_over(
+def test_a_slow_member_is_heeded_when_it_says_that_the_token_is_over(
     own: Secured, monkeypatch: pytest.MonkeyPatch, writes: bool
 ) -> None:
-    post, refusals = Connection.post, list[bytes]()
+    post, refusals = HttpConnection.post, list[bytes]()
 
-    async def refuses_late(self: Connection, path: str, *more: Any) -> tuple[int, bytes]:
+    async def refuses_late(self: HttpConnection, path: str, *more: Any) -> tuple[int, bytes]:
         status, raw = await post(self, path, *more)
         if status != 200 and path.endswith("/txn"):
             refusals.append(raw)
@@ -141,7 +141,7 @@ def test_a_slow_member_is_heard_when_it_says_that_the_token_is_over(
         etcd = Etcd(access)
         before = (await etcd.read([get_prefix(ROOT)], budget_s=LONG_S)).revision
         await asyncio.to_thread(end_tokens, own)
-        monkeypatch.setattr(Connection, "post", refuses_late)
+        monkeypatch.setattr(HttpConnection, "post", refuses_late)
         if writes:
             assert (await etcd.write([], [put_op("/enforcer/test-x", b"1")], budget_s=LONG_S)).revision == before + 1
         else:
@@ -163,7 +163,7 @@ def test_a_revoked_permission_denies_with_its_remedy_and_a_granted_one_needs_no_
         for node in (one, two):
             denied = await node.take("a")
             assert isinstance(denied, Denied)
-            assert denied.standing is Standing.UNKNOWN
+            assert denied.standing is LeaseStatus.UNKNOWN
             assert "etcd does not let the user 'node' use the keys below /enforcer/test%2F" in denied.reason
             assert denied.remedy.startswith("etcdctl role grant-permission ROLE readwrite --prefix /enforcer/test%2F")
         assert one.session is not None
@@ -174,7 +174,7 @@ def test_a_revoked_permission_denies_with_its_remedy_and_a_granted_one_needs_no_
         again = await one.must_take("a")
         assert (again.token, again.fresh) == (held.token, False)
         blocked = await two.take("a")
-        assert isinstance(blocked, Denied) and blocked.standing is Standing.ELSEWHERE
+        assert isinstance(blocked, Denied) and blocked.standing is LeaseStatus.ELSEWHERE
 
     play(Cluster("etcd", own.server.url, access=own.store), scenario)
 

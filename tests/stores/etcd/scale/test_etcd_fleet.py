@@ -37,7 +37,7 @@ def test_a_first_lease_takes_two_calls() -> None:
         member = Member(site, "node-0001")
         await member.join(frozenset({many_luns.name(0)}))
         daemon = daemon_of(member, site)
-        await daemon.reconciler.once()
+        await daemon.reconciler.run_once()
         before = member.client.requests
         device = daemon.devices.known[many_luns.numbers(1)[0]].device
         assert isinstance(await daemon.leases.acquire(device, 1, {}, budget_s=WITHIN_S), Granted)

@@ -11,7 +11,7 @@ import pytest
 from lab_cluster import Cluster
 from lab_tls import PASSWORD, Secured, b64, put
 
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.etcd.connection.api import put as put_key
@@ -25,7 +25,7 @@ def luns(count: int) -> list[str]:
 
 
 @pytest.mark.parametrize("count", [50, 51, MANY, 300])
-def test_a_set_of_any_size_is_leased_under_one_token_and_given_back(etcd_cluster: Cluster, count: int) -> None:
+def test_a_set_of_any_size_is_leased_under_one_token_and_released(etcd_cluster: Cluster, count: int) -> None:
     async def scenario() -> None:
         one, two = await etcd_cluster.boot("node-1"), await etcd_cluster.boot("node-2")
         granted = await one.take(*luns(count))
@@ -49,7 +49,7 @@ def test_one_lun_in_use_elsewhere_refuses_the_whole_set(etcd_cluster: Cluster) -
         one, two = await etcd_cluster.boot("node-1"), await etcd_cluster.boot("node-2")
         assert isinstance(await two.take(luns(MANY)[-1]), Granted)
         denied = await one.take(*luns(MANY))
-        assert isinstance(denied, Denied) and denied.standing is Standing.ELSEWHERE
+        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE
         assert len(await one.store.leases()) == 1
         await etcd_cluster.close()
 

@@ -22,13 +22,13 @@ from lab_states import entries
 
 from enforcer.daemon.health import report as health_report
 from enforcer.model.lease import Denied, Holder, Liveness
-from enforcer.model.node_state import Gate, Guard
+from enforcer.model.node_state import GateState, GuardLevel
 from enforcer.stores.etcd import record_copy
 from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, get_written, put
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
-from enforcer.stores.etcd.record_copy import RecordCopy
-from enforcer.stores.etcd.records import Layout, write_node, write_seen
-from enforcer.stores.interface import Telling
+from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.records import KeyLayout, write_node, write_seen
+from enforcer.stores.interface import StoreReader
 from enforcer.util.errors import StoreUnavailable
 from tools.lab.servers.etcd import EtcdServer as Members
 from tools.rig import many_luns
@@ -49,16 +49,16 @@ async def write(etcd: Etcd, ops: Iterable[Json]) -> None:
 
 async def join(cluster: Cluster, count: int) -> None:
     """Other nodes that live and see a hundred LUNs each."""
-    layout, client = Layout(cluster.cluster), EtcdClient([str(cluster.where)])
+    layout, client = KeyLayout(cluster.cluster), EtcdClient([str(cluster.where)])
     them = [Holder(f"other-{number:04}", "b" * 36, "s" * 32) for number in range(count)]
     await write(Etcd(client), (put(layout.node(each.node), write_node(each)) for each in them))
     await write(Etcd(client), (put(layout.seen(each.node), write_seen(each, LUNS, "d" * 64)) for each in them))
     await client.close()
 
 
-async def ask(node: Node) -> Telling:
+async def ask(node: Node) -> StoreReader:
     """What the daemon asks in each of its rounds."""
-    now = await node.store.look()
+    now = await node.store.take_snapshot()
     await now.leases()
     await now.last_grants()
     await now.nodes()
@@ -132,7 +132,7 @@ async def lines_of(work: Awaitable[None]) -> int:
 
 def test_a_round_does_no_work_for_each_node_and_little_after_a_new_state(own_etcd: EtcdServer, tmp_path: Path) -> None:
     many_luns.make(tmp_path, 2, mounted=0)
-    guards = dict.fromkeys(LUNS, Guard.ENFORCE)
+    guards = dict.fromkeys(LUNS, GuardLevel.ENFORCE)
 
     async def work_among(nodes: int) -> tuple[int, int]:
         site = Site((own_etcd.url,), f"of-{nodes}", tmp_path)
@@ -142,11 +142,11 @@ def test_a_round_does_no_work_for_each_node_and_little_after_a_new_state(own_etc
         await me.session.open()
         daemon = daemon_of(me, site)
         for _ in range(3):
-            await daemon.reconciler.once()
-        when_quiet = await lines_of(daemon.reconciler.once())
-        await other.store.publish(entries(other.holder.boot_id, Gate.OFF, **guards), "d" * 64)
-        after_a_state = await lines_of(daemon.reconciler.once())
-        assert not daemon.state.trouble
+            await daemon.reconciler.run_once()
+        when_quiet = await lines_of(daemon.reconciler.run_once())
+        await other.store.publish(entries(other.holder.boot_id, GateState.OFF, **guards), "d" * 64)
+        after_a_state = await lines_of(daemon.reconciler.run_once())
+        assert not daemon.state.error
         for member in (me, other):
             await member.client.close()
         return when_quiet, after_a_state
@@ -192,10 +192,10 @@ def test_what_has_not_changed_is_not_published_again(quiet_cluster: Cluster) -> 
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         await one.store.publish(LUNS, "d")
-        await two.store.look()  # from its answer on this node watches, which the next one shows
-        before = await two.store.look()
+        await two.store.take_snapshot()  # from its answer on this node watches, which the next one shows
+        before = await two.store.take_snapshot()
         await one.store.publish(LUNS, "d")
-        assert await two.store.look() is before, "nobody has to read anything again"
+        assert await two.store.take_snapshot() is before, "nobody has to read anything again"
         await one.store.publish(LUNS, "e")
         assert {each.policy_digest for each in await two.store.nodes()} == {"e", ""}
 
@@ -208,13 +208,13 @@ def test_the_copy_always_is_what_a_whole_read_gives(
 ) -> None:
     """Whatever is written, deleted and compacted meanwhile, and whoever else reads the same copy or gives up."""
     monkeypatch.setattr(record_copy, "FIRST_PAGE", 3)
-    monkeypatch.setattr(record_copy, "MANY", 0.3)
+    monkeypatch.setattr(record_copy, "REREAD_FRACTION", 0.3)
     chance = random.Random(seed)
 
     async def scenario(c: Cluster) -> None:
-        layout, client = Layout(c.cluster), EtcdClient([str(c.where)], per_try_s=30)
-        etcd, copy = Etcd(client), RecordCopy(Etcd(client), Layout(c.cluster))
-        kinds = (layout.nodes, layout.resources, layout.seens)
+        layout, client = KeyLayout(c.cluster), EtcdClient([str(c.where)], per_try_s=30)
+        etcd, copy = Etcd(client), RecordCache(Etcd(client), KeyLayout(c.cluster))
+        kinds = (layout.nodes, layout.resources, layout.seen_records)
 
         async def change() -> None:
             for number in range(150):
@@ -253,7 +253,7 @@ def test_more_than_fits_into_one_answer_is_read_in_pages(etcd_cluster: Cluster) 
     """Nodes with thousands of LUNs: our client refuses an answer of more than 16 MiB."""
 
     async def scenario(c: Cluster) -> None:
-        layout, client = Layout(c.cluster), EtcdClient([str(c.where)], per_try_s=30)
+        layout, client = KeyLayout(c.cluster), EtcdClient([str(c.where)], per_try_s=30)
         luns = frozenset(f"{lun}-{number}" for lun in LUNS for number in range(120))
         for number in range(40):
             holder = Holder(f"other-{number}", "b", "s")
@@ -306,7 +306,7 @@ def test_a_restored_etcd_is_read_as_a_whole(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("engine", ["etcd"], indirect=True)
-def test_a_copy_alone_permits_and_tells_nothing(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_alone_permits_and_reports_nothing(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def scenario(e: Engine) -> None:
         node = await e.boot("node-1")
@@ -314,7 +314,7 @@ def test_a_copy_alone_permits_and_tells_nothing(engine: Engine, monkeypatch: pyt
         await e.away(Absence.KILLED)
         e.hurry(monkeypatch)
         with pytest.raises(StoreUnavailable):
-            await node.store.look()
+            await node.store.take_snapshot()
         assert isinstance(await node.take("a", budget_s=0.5), Denied)
 
     play(engine, scenario)

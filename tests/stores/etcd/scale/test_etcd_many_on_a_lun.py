@@ -17,11 +17,11 @@ from lab_cluster import Cluster, EtcdServer, Node
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
-from enforcer.stores.claims import Witness, judge
+from enforcer.stores.claims import NodeLiveness, judge
 from enforcer.stores.etcd import cleans
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
-from enforcer.stores.etcd.records import Layout, read_lease, write_lease, write_value
+from enforcer.stores.etcd.records import KeyLayout, read_lease, write_lease, write_value
 from tools.lab.servers.backups import Backup
 from tools.lab.servers.etcd import EtcdServer as Members
 from tools.scaling.traffic import CountingClient
@@ -78,16 +78,16 @@ async def must_take(node: Node, claim: Claim) -> Lease:
 async def give(node: Node, lease: Lease, *, clean: bool = False) -> None:
     if clean:
         record = CleanRelease(lease.resource, node.holder.node, "", str(lease.token), lease.extents)
-        await node.store.release_all([record.under(lease.token)])
+        await node.store.release_all([record.to_release(lease.token)])
     else:
         await node.store.release(frozenset({lease.resource}), lease.token)
 
 
-async def everything(etcd: Etcd, layout: Layout) -> tuple[list[Lease], cleans.OnLun]:
+async def everything(etcd: Etcd, layout: KeyLayout) -> tuple[list[Lease], cleans.LunCleanReleases]:
     leases, records, turn = (
-        await etcd.read([get_prefix(layout.subtree(LUN)), *cleans.reads(layout, [LUN])], budget_s=60)
+        await etcd.read([get_prefix(layout.subtree(LUN)), *cleans.read_ops(layout, [LUN])], budget_s=60)
     ).ranges
-    return [read_lease(layout, pair).lease for pair in leases], cleans.read(LUN, records, turn)
+    return [read_lease(layout, pair).lease for pair in leases], cleans.parse_records(LUN, records, turn)
 
 
 async def compact(etcd: Etcd) -> None:
@@ -103,10 +103,10 @@ def test_each_answer_is_the_one_that_a_read_of_all_gives(members: Members, seed:
 
     async def scenario(cluster: Cluster) -> None:
         chance = random.Random(seed)
-        layout = Layout(cluster.cluster)
+        layout = KeyLayout(cluster.cluster)
         clients = [Roaming(urls) for _ in range(2)]
         nodes = [await cluster.boot(f"node-{number}", client=client) for number, client in enumerate(clients)]
-        witness = Witness({node.holder.node: node.holder for node in nodes})
+        witness = NodeLiveness({node.holder.node: node.holder for node in nodes})
         etcd = Etcd(clients[0])
         for number in range(12):
             await must_take(nodes[number % 2], volume(number))
@@ -115,7 +115,7 @@ def test_each_answer_is_the_one_that_a_read_of_all_gives(members: Members, seed:
             luck = chance.random()
             leases, released = await everything(etcd, layout)
             claims = [any_claim(chance) for _ in range(chance.choice((1, 1, 1, 2)))]
-            ruling = judge(claims, node.holder, map(witness.held, leases))
+            ruling = judge(claims, node.holder, map(witness.with_liveness, leases))
             own = [lease for lease in leases if lease.holder == node.holder]
             if luck < 0.2 and own:
                 await give(node, chance.choice(own), clean=chance.random() < 0.7)
@@ -124,14 +124,14 @@ def test_each_answer_is_the_one_that_a_read_of_all_gives(members: Members, seed:
             elif luck < 0.28 and not ruling.blocking:
                 new = ruling.leases(0, "", Guarantee.NONE, {})
                 puts = [put(layout.resource(each.resource, node.holder.node), write_lease(each)) for each in new]
-                await etcd.write([], [*puts, put(layout.turn(LUN), write_value({"node": "old"}))], budget_s=60)
+                await etcd.write([], [*puts, put(layout.last_grant(LUN), write_value({"node": "old"}))], budget_s=60)
             elif isinstance(answer := await take(node, *claims), Denied):
                 assert answer.blocking == ruling.blocking != (), step
             else:
                 assert not ruling.blocking, step
                 assert [(x.resource, x.mode) for x in answer.leases] == list(ruling.wanted.items()), step
                 if answer.token != ruling.held_token:
-                    before, _ = cleans.taken(layout, [released], ruling.claims.values())
+                    before, _ = cleans.consume_records(layout, [released], ruling.claims.values())
                     assert list(answer.clean_before) == before, step
                     touched = ruling.claims.values()
                     left = [
@@ -159,7 +159,7 @@ def test_a_release_here_costs_the_next_grant_no_request(etcd: EtcdServer, etcd_c
 
 
 @pytest.mark.thorough
-def test_a_restored_etcd_with_as_many_leases_is_read_anew(tmp_path: Path) -> None:
+def test_a_restored_etcd_with_as_many_leases_is_read_again(tmp_path: Path) -> None:
     """In the other past, one lease has gone and one has come, both before the revision that this node has read."""
     server = Members(tmp_path, election_ms=200)
 

@@ -14,8 +14,8 @@ from lab_kubernetes import refused
 from lab_waiting import in_vain, until
 
 from enforcer.cli.doctor import node_checks
-from enforcer.frontend.control_client import Client
-from enforcer.model.lease import Holder, Standing
+from enforcer.frontend.control_client import ControlClient
+from enforcer.model.lease import Holder, LeaseStatus
 from enforcer.stores.kubernetes.connection import credentials, exec_plugin
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
@@ -50,7 +50,7 @@ def in_an_hour():
 
 
 def doctors_complaints(node):
-    found = {each.name: each for each in node_checks.check(node.settings, Client(node.socket))}
+    found = {each.name: each for each in node_checks.check(node.settings, ControlClient(node.socket))}
     return [found[name].sentence for name in ("certificates", "lease store", "node name") if not found[name].ok]
 
 
@@ -112,7 +112,7 @@ def test_setup_writes_nothing_for_a_plugin_that_fails_or_is_no_kubelets(kubernet
 
 
 def test_renewals_and_grants_do_not_wait_for_a_plugin_while_the_old_token_holds(kubernetes, plugin, ahead, monkeypatch):
-    monkeypatch.setattr(exec_plugin, "WITHIN_S", 600)
+    monkeypatch.setattr(exec_plugin, "TIMEOUT_S", 600)
 
     async def scenario(c):
         plugin.prints(token=token(c), expirationTimestamp=in_an_hour())
@@ -141,7 +141,7 @@ def test_a_plugin_that_fails_grants_nothing_and_costs_no_lease(kubernetes, plugi
         await one.must_take("a")
         plugin.does("exit 1")
         ahead[0] = 3700
-        assert "ended with status 1" in refused(await one.take("b"), Standing.UNKNOWN)
+        assert "ended with status 1" in refused(await one.take("b"), LeaseStatus.UNKNOWN)
         assert "node-1" in refused(await two.take("a"))
         plugin.prints(token=token(c))
         ahead[0] += 16
@@ -166,7 +166,7 @@ def test_a_refused_credential_is_replaced_within_the_request(kubernetes, plugin,
         proof = {"token_file": str(file)} if kind == "token file" else {"exec_file": str(plugin.file)}
         offer(valid=False)
         assert one.store.api.change(replace(c.access_of("node-1"), cert="", key="", **proof))
-        assert "says 401" in refused(await one.take("a"), Standing.UNKNOWN)
+        assert "says 401" in refused(await one.take("a"), LeaseStatus.UNKNOWN)
         offer(valid=True)
         ahead[0] = 16
         await one.session.renew(budget_s=60)

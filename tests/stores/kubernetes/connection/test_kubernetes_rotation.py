@@ -12,7 +12,7 @@ from lab_kubelet import JoinedNode, encoded
 from lab_kubernetes import KubernetesCluster, refused
 
 from enforcer.linux.files import atomic_file
-from enforcer.model.lease import Holder, Standing
+from enforcer.model.lease import Holder, LeaseStatus
 from enforcer.stores.http import tls
 from tools.lab.kubernetes.control_plane import ControlPlane
 
@@ -30,7 +30,7 @@ def own_cluster(control_plane, tmp_path):
 
 @pytest.mark.soak
 def test_setup_renews_the_copy_and_the_nodes_keep_their_sessions_and_leases(own_cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(tls, "LOOK_EVERY_S", 0)
+    monkeypatch.setattr(tls, "REFRESH_INTERVAL_S", 0)
     plane, authority = own_cluster.plane, trustme.CA()
     old, new = plane.ca.read_bytes(), authority.cert_pem.bytes()
     machines = {
@@ -75,7 +75,7 @@ def test_setup_renews_the_copy_and_the_nodes_keep_their_sessions_and_leases(own_
         await early.session.renew(budget_s=30)
         assert "too-late" in refused(await early.take("b"))
         cut_off = await late.take("c")
-        assert "not signed by an authority" in refused(cut_off, Standing.UNKNOWN)
+        assert "not signed by an authority" in refused(cut_off, LeaseStatus.UNKNOWN)
         assert "rotated, run enforcer setup --kubernetes again" in cut_off.remedy
 
         trust(old + new, new)

@@ -78,7 +78,7 @@ def test_one_that_hangs_stops_grants_although_its_failure_is_ignored(kubernetes,
         new = await c.boot("node-3", opens=False)
         held = await one.must_take("a")
         for node in (two, new):
-            await node.store.standing.state()  # it creates the NodeDisk, as the first round does
+            await node.store.readiness.state()  # it creates the NodeDisk, as the first round does
         webhook.register("Ignore", 30)
         remedies = [(await first_refusal(two, 3)).remedy]
         assert c.plane.call("GET", "/readyz") == (200, "ok")
@@ -92,8 +92,8 @@ def test_one_that_hangs_stops_grants_although_its_failure_is_ignored(kubernetes,
         unopened = await new.take("b")
         assert "no live session" in unopened.reason
         with monkeypatch.context() as patch:  # the renewals have hung for half a ttl
-            patch.setattr(two.store.standing, "join_s", 1)
-            patch.setattr(two.store.standing, "reached_since_ns", lambda: 0)
+            patch.setattr(two.store.readiness, "join_s", 1)
+            patch.setattr(two.store.readiness, "reached_since_ns", lambda: 0)
             unrenewed = await two.take("b", budget_s=3)
         assert "has not renewed" in unrenewed.reason
         for remedy in (*remedies, unopened.remedy, unrenewed.remedy):

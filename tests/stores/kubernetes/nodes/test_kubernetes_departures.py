@@ -15,17 +15,17 @@ from enforcer.daemon.checks.mark_owners import OwnerFacts
 from enforcer.daemon.claims.peers import has_claim_on
 from enforcer.model import node_state
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.disks.disk_claims import Claim
-from enforcer.model.disks.disk_content import Content
-from enforcer.model.disks.disk_facts import ANY_LUN, Published, UnleasedUse
+from enforcer.model.disks.disk_claims import ClaimKind
+from enforcer.model.disks.disk_content import DiskContent
+from enforcer.model.disks.disk_facts import ANY_LUN, PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.findings import Severity
-from enforcer.model.lease import UNHEARD
-from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState, Summary
+from enforcer.model.lease import UNREPORTED
+from enforcer.model.node_state import FindingSummary, GateState, GuardLevel, LunGuard, NodeState
 from enforcer.stores.board import DoubleUse
 from enforcer.stores.kubernetes import rebuild
 from enforcer.stores.kubernetes.nodes import ring
-from enforcer.stores.kubernetes.nodes.departures import Departures
+from enforcer.stores.kubernetes.nodes.departures import NodeRetirer
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
 from tests.stores.kubernetes.test_kubernetes_restore import report
 from tests.stores.kubernetes.test_kubernetes_watch import TTL_S, Time, in_ring_order, reads
@@ -40,11 +40,11 @@ def system_on(lun):
     return frozenset({UnleasedUse(ResourceId(lun, ("part1",)), system=True)})
 
 
-async def tell(node, *luns, state=None, guard=Guard.OFF, **more):
+async def tell(node, *luns, state=None, guard=GuardLevel.OFF, **more):
     """Publish as a node that enforces and uses nothing, unless the arguments say otherwise."""
     said = NodeState(node.holder.boot_id, guards=dict.fromkeys(luns, LunGuard(guard)))
     written = node_state.write(replace(said, **state or {}), luns)
-    told = Published(frozenset(luns), version="0.5.0", state=written, unleased=frozenset())
+    told = PublishedFacts(frozenset(luns), version="0.5.0", state=written, unleased=frozenset())
     await node.store.publish(replace(told, **more).entries(), "p")
 
 
@@ -77,7 +77,7 @@ async def watch_for(time, seconds):
 
 
 def departures(node, said=None):
-    return Departures(node.store.api, node.holder, node.store.standing, (said if said is not None else []).append)
+    return NodeRetirer(node.store.api, node.holder, node.store.readiness, (said if said is not None else []).append)
 
 
 async def known(node):
@@ -86,7 +86,7 @@ async def known(node):
 
 async def excused_names(node):
     facts = OwnerFacts(node.store, node.holder.node)
-    return set(await facts.silent((), (), await facts.peers(), [], []))
+    return set(await facts.silences((), (), await facts.peers(), [], []))
 
 
 def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes, time):
@@ -97,11 +97,11 @@ def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes,
         delete_nodes(c, drained)
         said = []
         await watch_for(time, TTL_S - 2 * ROUND_S)
-        await departures(stays, said).look()
+        await departures(stays, said).scan()
         assert await known(stays) == {"stays", "drained"}
 
         await watch_for(time, 2 * ROUND_S)
-        await departures(stays, said).look()
+        await departures(stays, said).scan()
         assert said == ["drained is retired: its Node was deleted, and it is silent and had nothing in use"]
         assert await known(stays) == {each.holder.node for each in await (await sweep(stays)).nodes()} == {"stays"}
         assert (c.names("nodesessions"), c.names("nodedisks")) == (["drained", "stays"], ["stays"])
@@ -116,9 +116,9 @@ def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes,
 @pytest.mark.parametrize(
     ("guard", "findings", "is_watched"),
     [
-        (Guard.OFF, (), True),
-        (Guard.ENFORCE, (Summary("lun-without-rule", Severity.WARNING, 1, False, "a"),), True),
-        (Guard.ENFORCE, (), False),
+        (GuardLevel.OFF, (), True),
+        (GuardLevel.ENFORCE, (FindingSummary("lun-without-rule", Severity.WARNING, 1, False, "a"),), True),
+        (GuardLevel.ENFORCE, (), False),
     ],
 )
 def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_only_sees_a_disk_without_a_rule(
@@ -143,7 +143,7 @@ def test_a_short_taint_counts_long_after_the_loss_of_a_node_if_that_ends_a_claim
 ):
     async def scenario(c):
         stays = await joined(c, "stays")
-        contents = frozenset({Content("c41d", "9b1f", "3fa8", claimed=claimed, of_boot=of_boot).entry()})
+        contents = frozenset({DiskContent("c41d", "9b1f", "3fa8", claimed=claimed, of_boot=of_boot).entry()})
         await joined(c, "dead", "root", uses=system_on("root"), contents=contents)
         time.run(stays)
         for _ in range(2):
@@ -182,12 +182,12 @@ def test_a_fenced_node_is_retired_with_its_leases_once_its_node_is_deleted_and_s
         c.taint("dead")
         await watch_for(time, 45)
         await watch_for(time, 600)
-        await departures(stays).look()
+        await departures(stays).scan()
         assert await known(stays) == {"stays", "dead"}
 
         delete_nodes(c, dead)
         c.wait_for_cache()
-        await departures(stays).look()
+        await departures(stays).scan()
         assert await known(stays) == {"stays"} and await stays.store.leases() == ()
         assert await excused_names(stays) == {"dead", "ip-10-0-0-7"}
         with pytest.raises(LeaseLost, match="confirmed fenced"):
@@ -204,10 +204,10 @@ def test_no_node_is_retired_that_may_still_write(kubernetes, time):
             "use-without-its-lease": {"unleased": frozenset({"use-without-its-lease"})},
             "scan-not-ended": {"unleased": frozenset({ANY_LUN})},
             "before-0-5": {"unleased": None},
-            "detached": {"state": {"gate": Gate.OFF}},
-            "unpinned": {"state": {"gate": Gate.UNPINNED}},
+            "detached": {"state": {"gate": GateState.OFF}},
+            "unpinned": {"state": {"gate": GateState.UNPINNED}},
             "only-records": {"state": {"mode": "audit"}},
-            "rule-in-audit": {"guard": Guard.AUDIT},
+            "rule-in-audit": {"guard": GuardLevel.AUDIT},
             "state-of-another-boot": {"state": {"boot_id": "earlier"}},
             "system-seen-elsewhere": {"uses": system_on("san-boot")},
         }
@@ -215,7 +215,9 @@ def test_no_node_is_retired_that_may_still_write(kubernetes, time):
         nodes = {name: await joined(c, name, name, **told.get(name, {})) for name in (*told, *others)}
         await nodes["writer"].must_take("writer")
         await nodes["reader"].must_take("reader", mode=Mode.PR)
-        await nodes["conflict"].store.post([DoubleUse("conflict", "boot-of-conflict", ResourceId("x"), "in use", ())])
+        await nodes["conflict"].store.publish_conflicts(
+            [DoubleUse("conflict", "boot-of-conflict", ResourceId("x"), "in use", ())]
+        )
         for name in ("rebooted", "replaced"):  # the next boot publishes nothing
             await nodes[name].crash()
             c.crashed.clear()
@@ -262,7 +264,7 @@ def test_the_fencing_of_a_namesake_frees_no_lease_of_the_machine_before(kubernet
 
 
 @pytest.mark.parametrize("what", ["it renews", "its Node is created", "the store is stopped", "this node was away"])
-def test_a_retirement_gives_way_at_the_last_moment(kubernetes, time, what):
+def test_a_retirement_yields_at_the_last_moment(kubernetes, time, what):
     async def scenario(c):
         stays, drained = await joined(c, "stays"), await joined(c, "drained", "a")
         time.run(stays)
@@ -280,11 +282,11 @@ def test_a_retirement_gives_way_at_the_last_moment(kubernetes, time, what):
                 elif what == "the store is stopped":
                     await drained.store._parts.stops.stop("it was restored")
                 else:
-                    stays.store.standing.join_s = 600
+                    stays.store.readiness.join_s = 600
             return await send()
 
         wire.fate = fate
-        await departures(stays).look()
+        await departures(stays).scan()
         assert wire.fate is None
         assert "drained" in c.names("nodedisks") and "retired" not in c.admin("GET", "nodesessions/drained")["spec"]
 
@@ -302,11 +304,11 @@ def test_a_retirement_that_was_cut_short_is_finished(kubernetes, time):
             return (500, b"{}") if method == "DELETE" else await send()
 
         c.wire(stays).fate = fate
-        await departures(stays).look()
+        await departures(stays).scan()
         assert "drained" in c.names("nodedisks")
         c.wire(stays).fate = None
         c.wait_for_cache()
-        await departures(stays).look()
+        await departures(stays).scan()
         assert await known(stays) == {"stays"}
 
     play(kubernetes, scenario)
@@ -342,7 +344,7 @@ def test_a_fenced_neighbour_hides_no_other_node_that_sees_the_disk(kubernetes, t
 
         async def only_fenced():
             c.wait_for_cache("nodedisks")
-            return await departures(taker).only_fenced(seen) == seen
+            return await departures(taker).luns_with_only_fenced_peers(seen) == seen
 
         await fence(taker, near)
         assert not await only_fenced()
@@ -362,20 +364,20 @@ def test_a_fencing_ends_a_claim_beside_a_live_node_unless_that_claims_the_disk_t
         claimed = {"a": frozenset({dead.holder.node})}
 
         async def has_ended(claims_of_live):
-            await live.store.publish(Published(frozenset("a"), claims=claims_of_live).entries(), "")
+            await live.store.publish(PublishedFacts(frozenset("a"), claims=claims_of_live).entries(), "")
             c.wait_for_cache("nodedisks")
-            return await departures(taker).only_fenced(claimed, counts=has_claim_on) == claimed
+            return await departures(taker).luns_with_only_fenced_peers(claimed, counts=has_claim_on) == claimed
 
-        await dead.store.publish(Published(frozenset("a"), claims={"a": Claim.OF_BOOT}).entries(), "")
+        await dead.store.publish(PublishedFacts(frozenset("a"), claims={"a": ClaimKind.OF_BOOT}).entries(), "")
         assert not await has_ended({})
         await fence(taker, dead)
         assert await has_ended({})
-        assert not await has_ended({"a": Claim.OF_BOOT})
+        assert not await has_ended({"a": ClaimKind.OF_BOOT})
 
     play(kubernetes, scenario)
 
 
-def test_one_node_looks_after_each_that_has_left_and_covers_for_dead_nodes_and_those_of_0_5(kubernetes, time):
+def test_one_node_handles_each_that_has_left_and_covers_for_dead_nodes_and_those_of_0_5(kubernetes, time):
     async def scenario(c):
         names = sorted((f"node-{n}" for n in range(5)), key=lambda name: ring.distance("node-0", name))
         first, dead, drained, last = [await joined(c, name) for name in names if name != names[2]]
@@ -385,13 +387,13 @@ def test_one_node_looks_after_each_that_has_left_and_covers_for_dead_nodes_and_t
         looks = [departures(first), departures(last)]
         async with released_node(c, names[2], TTL_S, V0_5) as old:
             for each in looks:
-                await each.look()
+                await each.scan()
             for _ in range(3):
                 await watch_for(time, 45)
             await old("renew")
             wires = [c.wire(first), c.wire(last)]
             for each in reversed(looks):
-                await each.look()
+                await each.scan()
             assert [reads(wire, drained) for wire in wires] == [True, False]
             assert drained.holder.node not in await old("nodes")
             assert await old("take", "b", "EX") == ""
@@ -413,12 +415,12 @@ def test_a_node_that_was_confirmed_off_for_a_rebuild_is_retired_unless_it_has_re
         await report(stays)
         stop = (await stays.store._parts.stops.read()).stop
         for name in ("off", "back"):
-            await stays.store.fence_confirm(name, UNHEARD + stop, "root", force=True)
+            await stays.store.fence_confirm(name, UNREPORTED + stop, "root", force=True)
         await stays.store.rebuilder().rebuild(force=False)
         await back.session.renew(budget_s=30)
         for _ in range(2):
             await watch_for(time, 45)
-        await departures(stays).look()
+        await departures(stays).scan()
         assert await known(stays) == {"stays", "back"}
         excused = await excused_names(stays)
         assert "off-host" in excused and "back-host" not in excused
@@ -460,17 +462,17 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
         async def requests():
             """Count those for a volume that is attached, leased and given back, and those of a sweep and a look."""
             await watch_for(time, 45)
-            await looks.look()
+            await looks.poll()
             c.wait_for_cache("nodesessions", "nodedisks")
             wire.requests.clear()
-            await tell(stays, "a", guard=Guard.ENFORCE)
+            await tell(stays, "a", guard=GuardLevel.ENFORCE)
             granted = await stays.must_take("a")
             assert not await stays.store.has_unleased_uses(["a"])
             owners = OwnerFacts(stays.store, "stays")  # for a disk with another node's mark
-            await owners.silent((), (), await owners.peers(), [], [])
+            await owners.silences((), (), await owners.peers(), [], [])
             for_grant = len(wire.requests)
             await sweep(stays)
-            await looks.look()
+            await looks.poll()
             in_all = len(wire.requests)
             await stays.give(granted.token, "a")
             await tell(stays)
@@ -480,13 +482,15 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
         before = await requests()
         for begin in range(0, count, 20):
             for number in range(begin, min(count, begin + 20)):
-                node = await joined(c, f"node-{number}", "a", guard=Guard.ENFORCE, uses=system_on(f"root-{number}"))
+                node = await joined(
+                    c, f"node-{number}", "a", guard=GuardLevel.ENFORCE, uses=system_on(f"root-{number}")
+                )
                 await node.give((await node.must_take("a")).token, "a")
                 delete_nodes(c, node)
                 await node.store.close()
             for _ in range(20):  # without the rounds in between, a watcher widens its view slowly
                 await watch_for(time, 45)
-                await looks.look()
+                await looks.poll()
                 if len(c.names("nodedisks")) == 2:
                     break
         after = await requests()

@@ -16,12 +16,12 @@ from lab_cluster import until
 from enforcer import settings
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.kubernetes import labelling
-from enforcer.daemon.kubernetes.labelling import Labelling
+from enforcer.daemon.kubernetes.labelling import NodeLabeller
 from enforcer.daemon.offline.label import unlabel
 from enforcer.install import layout, package
 from enforcer.install import unlabel as at_boot
 from enforcer.policy import parse
-from enforcer.policy.rules import Policy, only_recording
+from enforcer.policy.rules import Policy, as_audit_only
 from enforcer.stores.kubernetes import mark
 from enforcer.stores.kubernetes.nodes import node_label
 from enforcer.stores.kubernetes.nodes.node_label import LABEL
@@ -49,14 +49,14 @@ def test_the_label_follows_the_mode_of_the_policy(kubernetes):
         register(c)
         node = await c.boot("node-1")
         policy = CurrentPolicy(SHIPPED)
-        keeps = Labelling(node.store.api, "node-1", policy, pinned=True, boot=None)
-        beside_another = Policy((*only_recording(SHIPPED).rules, *RENAMED.rules))
+        keeps = NodeLabeller(node.store.api, "node-1", policy, pinned=True, boot=None)
+        beside_another = Policy((*as_audit_only(SHIPPED).rules, *RENAMED.rules))
         for enforcing in (SHIPPED, RENAMED, Policy()):
-            for policy.now in (enforcing, only_recording(enforcing), enforcing, beside_another):
-                await keeps.once()
+            for policy.now in (enforcing, as_audit_only(enforcing), enforcing, beside_another):
+                await keeps.run_once()
                 assert labels(c) == {"zone": "a"} | ({LABEL: "true"} if policy.now is enforcing else {})
-        wire = c.wire(node)
-        await keeps.once()
+        wire = c.transport(node)
+        await keeps.run_once()
         assert wire.requests == []
 
     play(kubernetes, scenario)
@@ -68,16 +68,16 @@ def test_the_label_comes_after_an_outage_and_to_a_node_that_registers_late_or_ag
 
     async def scenario(c):
         node = await c.boot("node-1")
-        keeps = Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=None)
-        for c.wire(node).fate in (away, None):
-            await keeps.once()
+        keeps = NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=None)
+        for c.transport(node).fate in (away, None):
+            await keeps.run_once()
         register(c)
         monkeypatch.setattr(labelling, "_CHECK_S", 0)
-        await keeps.once()
+        await keeps.run_once()
         assert labelled(c)
         c.admin("DELETE", NODE)
         register(c)
-        await keeps.once()
+        await keeps.run_once()
         assert labelled(c)
 
     play(kubernetes, scenario)
@@ -89,7 +89,7 @@ def test_the_label_outlasts_the_daemon_only_with_the_gate(kubernetes, pinned):
         register(c)
         node = await c.boot("node-1")
         running = asyncio.create_task(
-            Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned, boot=None).run()
+            NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned, boot=None).run()
         )
         await until(lambda: asyncio.sleep(0, LABEL in labels(c)))
         running.cancel()
@@ -111,7 +111,7 @@ def file(kubernetes, tmp_path, monkeypatch):
         f'[paths]\nrun_dir = "{tmp_path}/run"\nstate_dir = "{tmp_path}"\nbpffs = "{tmp_path}/pins"\n'
     )
     monkeypatch.setattr(settings, "DEFAULT_PATH", str(made))
-    monkeypatch.setattr(node_label, "WITHIN_S", 60.0)
+    monkeypatch.setattr(node_label, "TIMEOUT_S", 60.0)
     return made
 
 
@@ -137,7 +137,7 @@ def test_the_removal_of_the_package_takes_it_off_or_names_the_command(kubernetes
     for name in ("EARLY", "ON_ZFS"):
         monkeypatch.setattr(layout, name, str(file.parent / "none" / name))
     if server == "hangs":
-        monkeypatch.setattr(node_label, "WITHIN_S", 0.2)
+        monkeypatch.setattr(node_label, "TIMEOUT_S", 0.2)
         kubernetes.plane.pause()
     try:
         package.remove()
@@ -161,16 +161,16 @@ def test_after_a_boot_without_a_gate_it_goes_once_the_server_answers(kubernetes,
     key = kubernetes.plane.kubelet_identity("node-1")
     coming = key.rename(key.with_suffix(".new"))  # the kubelet has not got its certificate yet
     monkeypatch.setattr(at_boot, "sleep", later)
-    at_boot.until_done(chosen)
+    at_boot.unlabel_with_retries(chosen)
     assert (LABEL in labels(kubernetes)) == (gate == "comes up")
 
 
 def test_settings_that_cannot_be_read_leave_the_command(tmp_path):
-    defaults = settings.Settings(paths=settings.Paths(state_dir=str(tmp_path)))
+    defaults = settings.Settings(paths=settings.PathSettings(state_dir=str(tmp_path)))
     assert unlabel(defaults) == ""
     (tmp_path / mark.FILE).touch()
     assert unlabel(defaults).endswith(f" {LABEL}-")
-    at_boot.until_done(replace(defaults, paths=replace(defaults.paths, bpffs=str(tmp_path))))
+    at_boot.unlabel_with_retries(replace(defaults, paths=replace(defaults.paths, bpffs=str(tmp_path))))
 
 
 def test_a_node_that_has_left_its_cluster_tries_ever_less_often(tmp_path, monkeypatch):
@@ -178,8 +178,8 @@ def test_a_node_that_has_left_its_cluster_tries_ever_less_often(tmp_path, monkey
     pauses = []
     monkeypatch.setattr(at_boot, "sleep", pauses.append)
     monkeypatch.setattr(at_boot, "unlabel", lambda _chosen: "no answer" * (len(pauses) < 100))
-    store = settings.Store(settings.StoreKind.KUBERNETES, endpoints=("https://api.invalid",))
-    at_boot.until_done(settings.Settings(store=store, paths=settings.Paths(bpffs=str(tmp_path))))
+    store = settings.StoreSettings(settings.StoreKind.KUBERNETES, endpoints=("https://api.invalid",))
+    at_boot.unlabel_with_retries(settings.Settings(store=store, paths=settings.PathSettings(bpffs=str(tmp_path))))
     assert max(pauses[:10]) < 15 and pauses[-1] == 60
 
 

@@ -16,11 +16,11 @@ from released_versions import V0_5
 from test_kubernetes_label import NODE, SHIPPED, labels
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.kubernetes.labelling import Labelling
+from enforcer.daemon.kubernetes.labelling import NodeLabeller
 from enforcer.daemon.kubernetes.own_boot import OwnBoot
 from enforcer.keeper import duties
-from enforcer.policy.rules import only_recording
-from enforcer.settings import Paths, Settings
+from enforcer.policy.rules import as_audit_only
+from enforcer.settings import PathSettings, Settings
 from enforcer.stores.kubernetes import session as kubernetes_session
 from enforcer.stores.kubernetes.connection.api import ROOT
 from enforcer.stores.kubernetes.nodes.node_label import LABEL
@@ -42,7 +42,7 @@ async def pair(c, system_uuid="first", reported=BOOT, ttl_s=1):
 
 def labelling(node, policy=SHIPPED):
     boot = OwnBoot(node.store.api, node.holder, lambda: node.session.facts is not None)
-    return Labelling(node.store.api, node.holder.node, CurrentPolicy(policy), pinned=True, boot=boot)
+    return NodeLabeller(node.store.api, node.holder.node, CurrentPolicy(policy), pinned=True, boot=boot)
 
 
 @pytest.mark.parametrize("last_renewal", ["before the replacement", "after it", "by a new keeper"])
@@ -163,7 +163,7 @@ def test_a_keeper_without_the_node_waits_for_its_kubelet_only_after_a_boot(
         raise BadConfiguration("two nodes use the name")
 
     async def scenario():
-        paths = Paths(run_dir=str(tmp_path), state_dir=str(tmp_path), bpffs=str(tmp_path / "pins"))
+        paths = PathSettings(run_dir=str(tmp_path), state_dir=str(tmp_path), bpffs=str(tmp_path / "pins"))
         chosen = Settings(store=kubernetes.access_of("node-1"), paths=paths)
         keeper = duties.Keeper(chosen, root=tmp_path, watches=False)
         running = asyncio.create_task(keeper.run())
@@ -183,11 +183,11 @@ def test_a_daemon_leaves_the_node_of_another_boot_alone(kubernetes, enforces):
     async def scenario(c):
         one, _ = await pair(c, reported="spare-boot")
         c.admin("PATCH", NODE, {"metadata": {"labels": {LABEL: None if enforces else "true"}}})
-        keeps = labelling(one, SHIPPED if enforces else only_recording(SHIPPED))
-        await keeps.once()
+        keeps = labelling(one, SHIPPED if enforces else as_audit_only(SHIPPED))
+        await keeps.run_once()
         assert (LABEL in labels(c)) != enforces
         c.register("node-1", BOOT)
-        await keeps.once()
+        await keeps.run_once()
         assert (LABEL in labels(c)) == enforces
 
     play(kubernetes, scenario)
@@ -203,7 +203,7 @@ def test_a_node_that_changes_hands_between_the_read_and_the_write_gets_no_label(
             return await send()
 
         c.wire(one).fate = replace_first
-        await labelling(one).once()
+        await labelling(one).run_once()
         assert LABEL not in labels(c)
 
     play(kubernetes, scenario)
@@ -214,11 +214,11 @@ def test_the_label_stays_over_a_reboot(kubernetes):
 
     async def scenario(c):
         one, _ = await pair(c, ttl_s=600)
-        await labelling(one).once()
+        await labelling(one).run_once()
         c.register("node-1", "boot-2", "first")
         keeps = labelling(await c.boot("node-1", boot="boot-2", after=(BOOT,), opens=False))
         for _ in range(2):
-            await keeps.once()
+            await keeps.run_once()
             assert LABEL in labels(c)
 
     play(kubernetes, scenario)
@@ -228,7 +228,7 @@ def test_a_fenced_boot_that_returns_loses_the_label_until_its_reboot(kubernetes)
     async def scenario(c):
         one, two = await pair(c)
         keeps = labelling(one)
-        await keeps.once()
+        await keeps.run_once()
         c.taint("node-1")
         await until_gone(two, "a")
         await two.must_take("a")
@@ -236,9 +236,9 @@ def test_a_fenced_boot_that_returns_loses_the_label_until_its_reboot(kubernetes)
         with pytest.raises(LeaseLost):
             await one.session.renew(budget_s=30)
         for daemon in (keeps, labelling(one)):
-            await daemon.once()
+            await daemon.run_once()
             assert LABEL not in labels(c)
-        await labelling(await c.boot("node-1", boot="boot-2", after=(BOOT,))).once()
+        await labelling(await c.boot("node-1", boot="boot-2", after=(BOOT,))).run_once()
         assert LABEL in labels(c), "before its kubelet starts"
 
     play(kubernetes, scenario)

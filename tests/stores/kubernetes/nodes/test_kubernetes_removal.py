@@ -15,15 +15,15 @@ from pathlib import Path
 import pytest
 
 from enforcer import settings
-from enforcer.chart.installer import Host
+from enforcer.chart.installer import ChartHost
 from enforcer.install import layout, package
-from enforcer.install.node import Root
+from enforcer.install.node import InstallRoot
 from enforcer.stores.kubernetes import mark
 from tools.lab import pace
 from tools.lab.kubernetes.node import Node
 
 TTL_S = 8
-WAYS = {"package": partial(package.main, ["remove"]), "chart": Host(Root(Path("/nowhere"))).end_enforcement}
+WAYS = {"package": partial(package.main, ["remove"]), "chart": ChartHost(InstallRoot(Path("/nowhere"))).end_enforcement}
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from lab_cluster import until
 from lab_kubernetes import refused, until_gone
 from released_versions import V0_5
 
-from enforcer.model.lease import Standing
+from enforcer.model.lease import LeaseStatus
 from enforcer.stores.kubernetes import session as kubernetes_session
 from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 
@@ -37,7 +37,7 @@ def test_a_node_that_is_gone_and_tainted_is_taken_over_and_gets_nothing_any_more
         c.taint("node-1", tainted=False)
         with pytest.raises(LeaseLost, match="confirmed fenced"):
             await one.session.renew(budget_s=30)
-        assert "confirmed fenced" in refused(await one.take("b"), Standing.UNKNOWN)
+        assert "confirmed fenced" in refused(await one.take("b"), LeaseStatus.UNKNOWN)
 
     play(kubernetes, scenario)
 
@@ -73,7 +73,7 @@ def test_a_renewing_node_that_is_tainted_and_then_partitioned_is_not_taken_over(
     play(kubernetes, scenario)
 
 
-def test_a_waiting_node_believes_a_taint_that_was_removed_and_set_again(kubernetes):
+def test_a_waiting_node_trusts_a_taint_that_was_removed_and_set_again(kubernetes):
     async def scenario(c):
         one, two = await pair(c)
         c.taint("node-1")
@@ -178,7 +178,7 @@ def test_a_second_machine_gets_no_session_while_the_first_renews(kubernetes, mon
         c.wire(clone).fate = renew_first
         with pytest.raises(BadConfiguration, match="two nodes use the name 'node-1'"):
             await clone.session.open()
-        refused(await clone.take("a"), Standing.UNKNOWN)
+        refused(await clone.take("a"), LeaseStatus.UNKNOWN)
 
     play(kubernetes, scenario)
 

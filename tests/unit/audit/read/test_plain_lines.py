@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from enforcer.audit.read.decoding import decoder, late_decoder
+from enforcer.audit.read.decoding import decoder, lazy_decoder
 from enforcer.audit.read.plain_lines import as_json, plain_record
-from enforcer.audit.read.sieve import Head
-from enforcer.audit.read.view import DeviceView, HolderView, Record
+from enforcer.audit.read.sieve import RecordHead
+from enforcer.audit.read.view import AuditRecord, DeviceView, HolderView
 from enforcer.model.intent import Caller
 from enforcer.util.escape import to_json
 
@@ -29,7 +29,7 @@ LONG = tuple("x" * length for length in (33, 65, 257, 1025, 4097))
 OTHERS = (None, True, -1, 2**70, 1.0, 1e16, float("nan"), [], {}, [1, "a"], [LONG[2]], {LONG[0]: 1}, {"a": True})
 INNER = {"holder": HolderView, "caller": Caller, "device": DeviceView}
 PLACES = [
-    *((each.name,) for each in fields(Record)),
+    *((each.name,) for each in fields(AuditRecord)),
     *((outer, each.name) for outer, view in INNER.items() for each in fields(view)),
     ("errno",),
     ("errno", "name"),
@@ -62,29 +62,31 @@ def with_each_value(place: tuple[str, ...]) -> Iterator[bytes]:
 
 def assert_same_or_left_alone(line: bytes) -> None:
     if quick := plain_record(line):
-        careful = Record.parse(line)
+        careful = AuditRecord.parse(line)
         assert careful is not None
         assert repr(astuple(quick)[:-1]) == repr(astuple(careful)[:-1]), "True would equal 1"
         assert as_json(quick) == to_json(careful.raw)
 
 
 def test_the_lines_of_an_ordinary_day_are_plain() -> None:
-    assert [plain_record(line) for line in DAY] == [Record.parse(line) for line in DAY]
+    assert [plain_record(line) for line in DAY] == [AuditRecord.parse(line) for line in DAY]
 
 
 @pytest.mark.parametrize("place", PLACES, ids=".".join)
-def test_no_value_is_read_in_another_way(place: tuple[str, ...]) -> None:
+def test_no_value_is_read_differently(place: tuple[str, ...]) -> None:
     for line in with_each_value(place):
         assert_same_or_left_alone(line)
 
 
 @pytest.mark.parametrize("damage", DAMAGED)
-def test_no_damage_is_read_in_another_way(damage: str) -> None:
+def test_no_damage_is_read_differently(damage: str) -> None:
     assert_same_or_left_alone(DAMAGED[damage])
 
 
 @pytest.mark.parametrize("damage", DAMAGED)
 def test_a_short_log_has_the_same_damage_as_a_long_one(damage: str) -> None:
     block = b"\n".join((REFUSAL, DAMAGED[damage], REFUSAL, b""))
-    short, long = ([head and (head.seq, head.node) for head in each(Head)(block)] for each in (late_decoder, decoder))
+    short, long = (
+        [head and (head.seq, head.node) for head in each(RecordHead)(block)] for each in (lazy_decoder, decoder)
+    )
     assert short == long

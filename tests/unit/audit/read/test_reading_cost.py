@@ -15,11 +15,11 @@ from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.log_file import LogFile, files
 from enforcer.audit.read.following import follow
-from enforcer.audit.read.parts import Part
+from enforcer.audit.read.parts import LogPart
 from enforcer.audit.read.reader import ALL, last
-from enforcer.audit.read.reading import Reading
-from enforcer.audit.read.since import beginnings
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.since import find_starts
+from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import build
 from enforcer.audit.writer import AuditLog
 
@@ -46,7 +46,7 @@ class Cost:
     """What is read and parsed from now on."""
 
     def __init__(self) -> None:
-        self._before = (LogFile.bytes_read, Part.lines_parsed)
+        self._before = (LogFile.bytes_read, LogPart.lines_parsed)
 
     @property
     def bytes_read(self) -> int:
@@ -54,20 +54,20 @@ class Cost:
 
     @property
     def lines_parsed(self) -> int:
-        return Part.lines_parsed - self._before[1]
+        return LogPart.lines_parsed - self._before[1]
 
 
-def until_now(records: Iterator[Record | None]) -> list[Record]:
+def until_now(records: Iterator[AuditRecord | None]) -> list[AuditRecord]:
     """Of a log that is followed: what is there already."""
     return [record for record in iter(lambda: next(records), None) if record is not None]
 
 
-TEN_MINUTES = ALL.by_time(NOW - timedelta(minutes=10))
+TEN_MINUTES = ALL.not_before(NOW - timedelta(minutes=10))
 LATEST = {
     "audit -n 20": lambda path: last(path, 20),
     "audit -n 9 --effect refuse": lambda path: last(path, 9, wanted=ALL.by_effect("refuse")),
-    "audit --follow": lambda path: until_now(follow(Reading(), path, ALL, 10)),
-    "audit --follow --since 10m": lambda path: until_now(follow(Reading(), path, TEN_MINUTES, None)),
+    "audit --follow": lambda path: until_now(follow(LogReader(), path, ALL, 10)),
+    "audit --follow --since 10m": lambda path: until_now(follow(LogReader(), path, TEN_MINUTES, None)),
     "audit --since 10m": lambda path: list(read(path, rotated=True, wanted=TEN_MINUTES)),
     "explain last": lambda path: last(path, 1, wanted=ALL.by_refusal()),
 }
@@ -86,7 +86,7 @@ def test_the_latest_records_cost_the_same_in_a_log_of_any_length(command: str, l
 
 
 @pytest.mark.thorough
-def test_an_old_event_costs_a_look_at_the_bytes_and_no_parsing(logs: dict[int, Path]) -> None:
+def test_an_old_event_costs_a_scan_of_the_bytes_and_no_parsing(logs: dict[int, Path]) -> None:
     for count, path in logs.items():
         cost = Cost()
         found = find(path, "E-1a2b3c-5")
@@ -108,8 +108,8 @@ def test_rotated_files_without_anything_wanted_are_not_unpacked(tmp_path: Path) 
             packed.write_bytes(gzip.compress(path.read_bytes()))
             path.unlink()
     assert log.close(LONG_S) and len(files(path)) == 5
-    assert [begin.path for begin in beginnings(path, AT + timedelta(weeks=3, days=1))] == [path]
-    assert [begin.path.name for begin in beginnings(path, AT + timedelta(weeks=3))] == ["audit.jsonl.1.gz", path.name]
+    assert [begin.path for begin in find_starts(path, AT + timedelta(weeks=3, days=1))] == [path]
+    assert [begin.path.name for begin in find_starts(path, AT + timedelta(weeks=3))] == ["audit.jsonl.1.gz", path.name]
 
 
 def test_the_log_of_another_node_before_this_one_is_not_passed_over(tmp_path: Path) -> None:
@@ -121,7 +121,7 @@ def test_the_log_of_another_node_before_this_one_is_not_passed_over(tmp_path: Pa
     assert log.close(LONG_S)
     joined = tmp_path / "joined"
     joined.write_bytes(theirs.read_bytes() + ours.read_bytes())
-    recent = [record.id for record in read(joined, rotated=True, wanted=ALL.by_time(NOW))]
+    recent = [record.id for record in read(joined, rotated=True, wanted=ALL.not_before(NOW))]
     assert recent == [f"E-1a2b3c-{number}" for number in (*range(1000, 1500), 500)]
 
 
@@ -131,5 +131,5 @@ def test_a_line_that_is_longer_than_any_record_is_damage_from_both_ends(tmp_path
     path.write_bytes(text + b"\0" * (4 << 20) + text.splitlines()[0] + b"\n" + text)
     events = [record.id for record in read(path)]
     assert len(events) == 60 and [record.id for record in last(path, 45)] == events[-45:]
-    followed = until_now(follow(Reading(), path, ALL, 60))
+    followed = until_now(follow(LogReader(), path, ALL, 60))
     assert [record.id for record in followed] == events[:30]  # the copies are shown once

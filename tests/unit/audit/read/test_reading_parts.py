@@ -18,8 +18,8 @@ from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.log_file import files
 from enforcer.audit.read.reader import ALL, last
-from enforcer.audit.read.view import Record
-from enforcer.audit.read.wanted import Wanted
+from enforcer.audit.read.view import AuditRecord
+from enforcer.audit.read.wanted import RecordFilter
 from enforcer.audit.record import build
 from enforcer.audit.writer import AuditLog
 from enforcer.util.escape import to_json
@@ -117,7 +117,7 @@ events = st.one_of(
     st.tuples(st.just("join")),
     st.tuples(st.just("from_windows")),
 )
-FILTERS: tuple[Callable[[Wanted], Wanted], ...] = (
+FILTERS: tuple[Callable[[RecordFilter], RecordFilter], ...] = (
     lambda wanted: wanted,
     lambda wanted: wanted.by_effect("refuse"),
     lambda wanted: wanted.by_refusal(),
@@ -132,13 +132,13 @@ FILTERS: tuple[Callable[[Wanted], Wanted], ...] = (
 )
 
 
-def all_records(path: Path, wanted: Wanted, rotated: bool) -> list[Record]:
+def all_records(path: Path, wanted: RecordFilter, rotated: bool) -> list[AuditRecord]:
     """Every line of every file, parsed."""
     found = []
     for file in files(path) if rotated else [path]:
         text = gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()
-        found += [record for line in text.split(b"\n") if (record := Record.parse(line)) and record.logged]
-    return [record for record in found if wanted.keeps(record)]
+        found += [record for line in text.split(b"\n") if (record := AuditRecord.parse(line)) and record.is_log_entry]
+    return [record for record in found if wanted.matches(record)]
 
 
 @given(
@@ -148,14 +148,14 @@ def all_records(path: Path, wanted: Wanted, rotated: bool) -> list[Record]:
     count=st.integers(0, 80),
 )
 def test_a_part_of_the_log_is_what_reading_all_and_cutting_gives(
-    history: list[tuple[object, ...]], ago: int | None, choose: Callable[[Wanted], Wanted], count: int
+    history: list[tuple[object, ...]], ago: int | None, choose: Callable[[RecordFilter], RecordFilter], count: int
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
         site = Site(Path(directory) / "audit.jsonl")
         for name, *arguments in history:
             getattr(site, str(name))(*arguments)
         site.write(2)  # the first may have been written to the end of a torn line
-        wanted = choose(ALL if ago is None else ALL.by_time(site.at - timedelta(minutes=ago)))
+        wanted = choose(ALL if ago is None else ALL.not_before(site.at - timedelta(minutes=ago)))
         rotated = ago is not None
         expected = all_records(site.path, wanted, rotated)
         assert list(read(site.path, rotated=rotated, wanted=wanted)) == expected

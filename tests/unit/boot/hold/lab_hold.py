@@ -21,15 +21,15 @@ from lab_day import ROOT, enforcer
 from enforcer import settings
 from enforcer.boot.hold import listing, switch, system_stacks
 from enforcer.boot.hold.listing import LIST, SCRIPT, dashed
-from enforcer.boot.hold.rebuilding import Rebuilder
+from enforcer.boot.hold.rebuilding import ImageRebuilder
 from enforcer.cli import arguments, main
 from enforcer.cli.planning import this_node
 from enforcer.cli.setup import hold as setup_hold
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.control import server
 from enforcer.daemon.wiring import core
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.settings import StoreKind
@@ -227,13 +227,13 @@ class Node(Host):
         (where / "enforcer.toml").write_text(SETTINGS.format(where=where))
         self.settings = settings.load(where / "enforcer.toml")
         self.set("store", kind=StoreKind.EXTERNAL, schema=2)
-        look = this_node.look
-        patch.setattr(setup_hold, "rebuilder", lambda _: self.rebuilder())
+        look = this_node.scan
+        patch.setattr(setup_hold, "make_rebuilder", lambda _: self.rebuilder())
         patch.setattr(main, "parser", _parser)
         patch.setattr(settings, "load", lambda *_, **__: self.settings)
-        patch.setattr(settings, "for_repair", lambda *_, **__: self.settings)
+        patch.setattr(settings, "load_for_repair", lambda *_, **__: self.settings)
         patch.setattr(core, "make_store", lambda _, me, *__: _Store(me, where / "leases.sqlite", self.shared))
-        patch.setattr(this_node, "look", lambda socket: look(socket, self.root))
+        patch.setattr(this_node, "scan", lambda socket: look(socket, self.root))
         patch.setattr(all_devices, "DiskAccess", lambda **_: self.disks)
         patch.setattr(server, "_uid", lambda _: 0)
         patch.setattr(nodes, "number_of", lambda info: self.numbers.get(info.st_ino))
@@ -255,8 +255,8 @@ class Node(Host):
         """Start the daemon, or restart it."""
         self.stop()
         self._stack = contextlib.AsyncExitStack()
-        start = Start(self.settings, False, audit_only, self.root, self.disks, uevents=Uevents())
-        self._runner.run(put_together(start, FakeGate().in_force(), Tasks(), self._stack))
+        start = StartOptions(self.settings, False, audit_only, self.root, self.disks, uevents=Uevents())
+        self._runner.run(assemble(start, FakeGate().in_force(), DaemonTasks(), self._stack))
         self._runner.run(self._runner.get_loop().settle())
         return self
 
@@ -324,7 +324,7 @@ class Node(Host):
         return self
 
     def rebuilder(self):
-        return Rebuilder(self.root, self._tool, lambda _: None)
+        return ImageRebuilder(self.root, self._tool, lambda _: None)
 
     def _tool(self, command):
         """Stand in for the tools. One that fails leaves half a file. The hooks of the boot loader really run."""

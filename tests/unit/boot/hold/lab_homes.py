@@ -15,14 +15,14 @@ from lab_hold import ARRAY, THIN, Node, wwn
 
 from enforcer import settings
 from enforcer.boot.fstab import homes
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.wiring import core
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, HeldLease, Holder
-from enforcer.stores.claims import Witness
+from enforcer.stores.claims import NodeLiveness
 from enforcer.stores.sqlite import SqliteStore
 from enforcer.util import clock
 from enforcer.util.errors import StoreUnavailable
@@ -43,10 +43,10 @@ class Store(SqliteStore):
         super().__init__(me, site.where / "leases.sqlite")
         self._site = site
 
-    def _witness(self, db):
+    def _liveness(self, db):
         if self._site.is_away:
             raise StoreUnavailable("it is away")
-        return Witness(dict(self._site.alive), set(self._site.fenced))
+        return NodeLiveness(dict(self._site.alive), set(self._site.fenced))
 
     def _held(self, db, lun=None):
         told = self._site.told
@@ -116,8 +116,8 @@ class Member(Node):
         site.patch.setattr(core, "make_store", lambda _, me, *__: Store(me, site))
         self.gate, self.uevents = AskingGate(), Uevents()
         (self.lab.where / "run").mkdir(exist_ok=True)
-        start = Start(self.settings, False, audit_only, self.root, self.disks, uevents=self.uevents)
-        self._runner.run(put_together(start, self.gate.in_force(), Tasks(), self._stack))
+        start = StartOptions(self.settings, False, audit_only, self.root, self.disks, uevents=self.uevents)
+        self._runner.run(assemble(start, self.gate.in_force(), DaemonTasks(), self._stack))
         site.pass_s(0)
         return self
 
@@ -176,7 +176,7 @@ class Member(Node):
 
     def stop_stacks(self):
         for dev in (*self._remove_stacks(), *(self.number(name) for name in ("sda", "sdb") if name in self.dirs)):
-            self.gate.tables.ledger.put(dev.to_kernel(), abi.Ledger())
+            self.gate.tables.ledger.put(dev.to_kernel(), abi.LedgerEntry())
             self.gate.tell(abi.EventKind.USE_END, dev)
         self.site.pass_s(9)
 

@@ -28,7 +28,7 @@ def is_untouched(node):
     return not switch.is_on(node.root) and not node.tools
 
 
-def test_the_command_names_the_stacks_ends_the_finding_and_can_be_repeated_and_taken_back(recorded_commands, node):
+def test_the_command_names_the_stacks_ends_the_finding_and_can_be_repeated_and_undone(recorded_commands, node):
     done = setup(with_stacks(node), "--hold")
     assert done["stacks"] == ["vg/thin, vg/pool", "the md array books"] and done["disks"] == [wwn("sda"), wwn("sdb")]
     assert done["ok"] and done["changed"] and done["rebuilt"] == [str(node.root / IMAGE)] and node.found() == []

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 from lab_hold import ARRAY, CACHED, DRACUT, IMAGE, POOL, SAN, STARTERS, SYSTEM, THIN, rule
 
-from enforcer.boot.hold.exposure import Exposure
+from enforcer.boot.hold.exposure import ExposureCheck
 from enforcer.boot.hold.listing import COMMAND, LIST, SCRIPT
 from enforcer.boot.hold.system_stacks import IN_IMAGE
 from tools.rig.labels import Volume, lvm_id
@@ -47,10 +47,10 @@ def test_a_stack_is_no_finding_unless_its_disk_is_enforced_and_the_node_can_star
     assert IMAGE in node.build().exposed()
 
 
-def test_a_look_that_fails_is_a_finding_until_one_succeeds(node, monkeypatch):
+def test_a_check_that_fails_is_a_finding_until_one_succeeds(node, monkeypatch):
     node.disk("sda")
     with monkeypatch.context() as broken:
-        broken.setattr(Exposure, "findings", lambda _: 1 / 0)
+        broken.setattr(ExposureCheck, "findings", lambda _: 1 / 0)
         assert node.policy(SAN).found() == [(CODE, "")]
     assert node.policy(SAN).found() == []
 

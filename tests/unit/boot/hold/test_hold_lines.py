@@ -13,19 +13,19 @@ import pytest
 from lab_hold import SAN, rule, wwn
 
 from enforcer.boot.fstab import note, tables
-from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, Note
+from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, BootNote
 from enforcer.boot.hold import switch, udev
 from enforcer.boot.hold.listing import dashed
-from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, Managed
+from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, ManagedResource
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon import assembly
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.boot_hold import services
 from enforcer.daemon.health.watch import CibWatch
-from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.settings import StoreKind, ViewKind
 from enforcer.umount.users import answer, mount_users
-from enforcer.umount.users.owners import Kind, Owner
+from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.labels import lvm_id
 
@@ -52,7 +52,7 @@ def noted(node):
 def waiting(node):
     """The mount points that the generator would let wait."""
     lines = [*tables.read(node.root / "etc/fstab"), *tables.read_crypttab(node.root / "etc/crypttab")]
-    return [line.target for line in note.adopt(lines, note.read(node.root).checked(), "/usr") if line.ours]
+    return [line.target for line in note.adopt(lines, note.read(node.root).checked(), "/usr") if line.asks_for_gate]
 
 
 def test_only_the_line_on_a_leased_disk_waits_also_without_the_hold_and_fstab_stays_as_it_is(node):
@@ -128,7 +128,7 @@ def test_the_note_of_the_first_release_that_wrote_one_opens_whole(tmp_path):
         '"units": {"/d": ["/dev/d", "xfs", "noauto"]}, "policy": {"/e": "12"}, "refuses": true, "pacemaker": true}'
     )
     units = {"/d": ["/dev/d", "xfs", "noauto"]}
-    whole = Note({"/dev/a": MANAGED}, {"/b": "etcd"}, {"/c": ["db.service"]}, units, {"/e": "12"}, True, True)
+    whole = BootNote({"/dev/a": MANAGED}, {"/b": "etcd"}, {"/c": ["db.service"]}, units, {"/e": "12"}, True, True)
     assert note.read(tmp_path) == whole
 
 
@@ -203,13 +203,13 @@ def beside_pacemaker(node, monkeypatch, resources):
     """Restart the daemon with these resources in the CIB, or with a Pacemaker that does not answer."""
     node.set("cluster", view=ViewKind.PACEMAKER)
     monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
-    monkeypatch.setattr(CibWatch, "last_heard", property(lambda _: resources, lambda *_: None), raising=False)
+    monkeypatch.setattr(CibWatch, "last_resources", property(lambda _: resources, lambda *_: None), raising=False)
     return node.start()
 
 
 @pytest.mark.parametrize(
     "resource",
-    [Managed("r", (), ("vg",)), Managed("r", ("/dev/mapper/vg-thin",))],
+    [ManagedResource("r", (), ("vg",)), ManagedResource("r", ("/dev/mapper/vg-thin",))],
     ids=["its group", "its volume"],
 )
 def test_a_line_on_a_disk_of_pacemaker_is_noted_so_also_before_pacemaker_answers_again(node, monkeypatch, resource):
@@ -221,13 +221,16 @@ def test_a_line_on_a_disk_of_pacemaker_is_noted_so_also_before_pacemaker_answers
 
 def test_a_stack_that_a_resource_uses_stays_unheld_until_a_resource_starts_it(node, monkeypatch):
     node.group(node.disk("sda")), node.mirror(node.disk("sdb"))
-    users = Managed("a", ("/dev/vg/thin",), agent="Filesystem"), Managed("b", ("/dev/md/books",), agent="Filesystem")
+    users = (
+        ManagedResource("a", ("/dev/vg/thin",), agent="Filesystem"),
+        ManagedResource("b", ("/dev/md/books",), agent="Filesystem"),
+    )
     node.has({STORED: CIB})
     for told in (None, users):
         beside_pacemaker(node, monkeypatch, told)
         assert {subject for _, subject in node.found()} == {"vg", "books"}
         assert node.verdicts("sda", "sdb") == "hide free"
-    starters = Managed("c", (), ("vg",)), Managed("d", ("/dev/md/books",), agent="mdraid")
+    starters = ManagedResource("c", (), ("vg",)), ManagedResource("d", ("/dev/md/books",), agent="mdraid")
     beside_pacemaker(node, monkeypatch, (*users, *starters))
     assert node.found() == [] and node.verdicts("sda", "sdb") == "hold hold"
 
@@ -238,7 +241,7 @@ def store_down(monkeypatch):
         raise StoreUnavailable("no answer")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Neighbours, "look", fail)
+        patch.setattr(NeighbourExchange, "take_snapshot", fail)
         yield
 
 
@@ -250,7 +253,7 @@ def plug(node, name):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-def test_a_new_disk_is_held_until_the_store_has_told_that_no_other_node_sees_it(node, monkeypatch, is_shared):
+def test_a_new_disk_is_held_until_the_store_has_reported_that_no_other_node_sees_it(node, monkeypatch, is_shared):
     (node.lab.where / "policy.d/90-default.toml").unlink()
     node.policy().findings()
     node.stop()
@@ -296,7 +299,7 @@ def test_a_disk_whose_claim_has_ended_returns_as_a_new_one(node):
 @pytest.mark.parametrize(("default", "of_boot"), [("refuse", [wwn("sda")]), ("lease", [])])
 def test_a_disk_that_pacemaker_moves_gets_no_lasting_claim(node, monkeypatch, default, of_boot):
     node.group(node.disk("sda", wire="host0")), node.disk("sdb", wire="host0")
-    beside_pacemaker(by_default(node, default), monkeypatch, (Managed("r", (), ("vg",)),)).findings()
+    beside_pacemaker(by_default(node, default), monkeypatch, (ManagedResource("r", (), ("vg",)),)).findings()
     assert (claims(node)["lasting"], claims(node)["of_boot"]) == ([wwn("sdb")], of_boot)
 
 
@@ -325,24 +328,24 @@ class Units:
 
 
 def found(users, units=None, before=None):
-    owners = {} if users is None else {"/srv": [Owner(Kind.UNIT, f"{name}.service") for name in users]}
+    owners = {} if users is None else {"/srv": [Owner(OwnerKind.UNIT, f"{name}.service") for name in users]}
     lines = [*tables.parse(b"/dev/a /srv xfs")]
-    return services.find(Path("/nonexistent"), lines, owners, units or Units(), before or Note())
+    return services.find_service_usage(Path("/nonexistent"), lines, owners, units or Units(), before or BootNote())
 
 
 def test_a_user_is_remembered_while_it_is_installed_unless_pacemaker_or_a_login_needs_it():
     before = {"vms.service": ["pacemaker.service"], "ldap.service": ["nss-user-lookup.target"]}
     first = found(["db", "vms", "ldap", "ssh", "pacemaker"], Units(before))
     assert first == ({}, {"/srv": ["db.service"]}, {})
-    assert found(None, before=Note(users=first.users)) == first
-    assert found([], Units(db="removed"), Note(users=first.users)).users == {}
+    assert found(None, before=BootNote(users=first.users)) == first
+    assert found([], Units(db="removed"), BootNote(users=first.users)).users == {}
 
 
 def test_a_line_that_etcd_uses_is_needed_until_etcd_runs_without_it():
     needed = found(["etcd"]).needed
     assert needed == {"/srv": "etcd.service"}
-    assert found([], Units(etcd="inactive"), Note(needed=needed)).needed == needed
-    assert found([], before=Note(needed=needed)).needed == {}
+    assert found([], Units(etcd="inactive"), BootNote(needed=needed)).needed == needed
+    assert found([], before=BootNote(needed=needed)).needed == {}
 
 
 @pytest.mark.parametrize("store", ["etcd", "etcd-main", "etcd@main", "k3s-prod"])
@@ -354,14 +357,14 @@ def test_a_line_is_needed_if_it_comes_before_the_store(store):
 def test_a_line_is_used_early_if_its_user_comes_before_the_network_or_it_comes_before_pacemaker():
     assert found(["vpn"], Units({"vpn.service": ["network-online.target"]}))[::2] == ({}, {"/srv": "vpn.service"})
     before = {"srv.mount": ["certs.service"], "certs.service": ["pacemaker.service"]}
-    assert found([], Units(before), Note(pacemaker=True))[::2] == ({}, {"/srv": "certs.service"})
+    assert found([], Units(before), BootNote(pacemaker=True))[::2] == ({}, {"/srv": "certs.service"})
 
 
 def test_an_early_user_keeps_a_local_line_from_being_promoted_but_takes_no_leased_one_out_of_the_hold(node):
     node.link(node.assemble(node.disk("sda")), "disk/by-uuid/1"), node.link(node.disk("sdb"), B[5:])
     node.has({"etc/fstab": "/dev/md/books /a xfs\n/a/x /x none bind\nLABEL=b /b xfs"}).policy(ONLY_A).stop()
     early = dict.fromkeys(("/a", "/x", "/b"), "vpn.service")
-    node.has({note.FILE: Note(needed=early, used_early=early).text()}).start()
+    node.has({note.FILE: BootNote(needed=early, used_early=early).text()}).start()
     assert noted(node).used_early == early and early.keys() & noted(node).needed.keys() == {"/b"}
     assert waiting(node) == ["/a"] and node.verdicts("sda") == "hold" and node.found() == []
 
@@ -378,7 +381,7 @@ def test_a_service_that_pacemaker_has_started_makes_no_line_needed():
     units = Units({"srv.mount": ["db.service"], "db.service": ["pacemaker.service"]})
     drop_ins, get = ["/run/systemd/system/db.service.d/50-pacemaker.conf"], units.get
     units.get = lambda unit, key, *_: drop_ins if key == "DropInPaths" else get(unit, key)
-    assert found(["db"], units, Note(pacemaker=True))[::2] == ({}, {})
+    assert found(["db"], units, BootNote(pacemaker=True))[::2] == ({}, {})
 
 
 def test_neither_a_backup_of_etcd_nor_an_order_after_all_filesystems_makes_a_line_needed():
@@ -394,8 +397,8 @@ def test_a_line_is_needed_if_systemd_orders_it_before_an_early_target():
 
 
 def test_the_scan_finds_the_service_of_a_real_process(monkeypatch):
-    monkeypatch.setattr(answer, "owner", lambda *_: Owner(Kind.UNIT, "db.service"))
+    monkeypatch.setattr(answer, "owner", lambda *_: Owner(OwnerKind.UNIT, "db.service"))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd="/proc") as process:
         monkeypatch.setattr(mount_users, "pids_of", lambda _: (process.pid,))
         owners = mount_users.owners_by_target({"/proc", "/sys"}, Path("/proc"))
-    assert owners == {"/proc": [Owner(Kind.UNIT, "db.service")], "/sys": []}
+    assert owners == {"/proc": [Owner(OwnerKind.UNIT, "db.service")], "/sys": []}

@@ -223,7 +223,7 @@ def test_the_daemon_replaces_a_damaged_memory(node):
         assert node.found() == [] and node.listing() == before, text
 
 
-def test_a_look_judges_the_list_that_it_has_just_written(node):
+def test_a_check_judges_the_list_that_it_has_just_written(node):
     node.mirror(node.disk("sda"))
     node.hold().findings()
     assert node.has({LIST: ""}).found() == []
@@ -290,7 +290,7 @@ def test_a_device_that_the_shutdown_stops_before_the_daemon_still_waits_at_the_n
     node.has({"etc/fstab": "UUID=1 /srv xfs x-enforcer"}).hold().remove(plain)
     node.start().findings()
     node.stop()
-    assert layers.stored(node.root)["waiting"] == ["/dev/disk/by-uuid/1"]
+    assert layers.read_file(node.root)["waiting"] == ["/dev/disk/by-uuid/1"]
 
 
 @pytest.mark.parametrize("files", [{"proc/cmdline": "resume=/dev/sda1\n"}, {"etc/fstab": "/dev/sda1 / ext4\n"}])
@@ -306,8 +306,8 @@ def test_only_an_enforced_volume_waits_for_the_gate(node):
     node.group(node.disk("sda"))
     node.link(node.activate("plain"), "vg/plain")
     node.has({"etc/fstab": "/dev/vg/plain /srv ext4 nofail\n"})
-    assert layers.stored(node.hold().root)["waiting"] == ["/dev/vg/plain"]
-    assert layers.stored(node.policy(rule("off", "lv:vg/plain"), SAN).hold().root)["waiting"] == []
+    assert layers.read_file(node.hold().root)["waiting"] == ["/dev/vg/plain"]
+    assert layers.read_file(node.policy(rule("off", "lv:vg/plain"), SAN).hold().root)["waiting"] == []
 
 
 def test_a_new_array_on_a_disk_without_an_identity_is_held_until_the_daemon_finds_it_local(node):

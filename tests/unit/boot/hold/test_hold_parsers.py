@@ -22,7 +22,7 @@ from lab_hold import ARRAY, THIN
 from enforcer.boot.fstab import layers
 from enforcer.boot.hold import initramfs, listing, md_settings, members, plan
 from enforcer.boot.hold.initramfs import BadImage
-from enforcer.boot.hold.listing import Listing, Place, Verdict
+from enforcer.boot.hold.listing import DeviceKeys, HoldList, HoldVerdict
 from enforcer.model.disks.resource import Device, DevNum
 from tools.rig import labels
 from tools.rig.disks import Disks
@@ -35,8 +35,8 @@ def mixed(*pieces, most=8):
 
 WORD = st.text("a*?[]!'\"\\$`;#=ü", min_size=1, max_size=5) | st.sampled_from(["$(echo)", "rules=a"])
 WORDS = st.lists(WORD, max_size=2).map(tuple)
-RULES = st.lists(st.builds("{}:{}".format, st.sampled_from(Verdict), WORD), max_size=3).map(tuple)
-LISTINGS = st.builds(Listing, **{**dict.fromkeys(asdict(Listing()), WORDS), "rules": RULES})
+RULES = st.lists(st.builds("{}:{}".format, st.sampled_from(HoldVerdict), WORD), max_size=3).map(tuple)
+LISTINGS = st.builds(HoldList, **{**dict.fromkeys(asdict(HoldList()), WORDS), "rules": RULES})
 KEYS = st.sampled_from(["disks", "own", "lines", "lun", "names", "volume_names", "entries", "rules"])
 JSON = st.recursive(st.none() | st.integers() | KEYS, lambda x: st.lists(x) | st.dictionaries(KEYS, x), max_leaves=8)
 FILES = st.dictionaries(mixed("etc/a", "b", "c d", most=2), st.binary(max_size=9), max_size=3)
@@ -68,15 +68,15 @@ def test_python_and_a_shell_read_from_a_list_the_words_that_were_written(written
 @example("rules='later:* hold:['\nlater=1")
 @given(mixed("rules=", "\n", "hold:", "other:", *"'\"\\*[] a", most=12))
 def test_any_text_is_a_list_that_can_judge(text):
-    assert listing.parse(text).verdict(Place("a/0/fc", "a")) in Verdict
+    assert listing.parse(text).verdict(DeviceKeys("a/0/fc", "a")) in HoldVerdict
 
 
 @seed(1)
 @given(WORD, WORDS, RULES)
 def test_the_memory_is_read_as_it_was_stored(word, words, rules):
-    disk = plan.Disk(word, words, (word,), Listing(rules, exempt=words))
-    memory = plan.Memory({word: disk}, {word: Listing(rules, system=words)})
-    assert plan.memory_from(json.loads(json.dumps(memory.as_json()))) == memory
+    disk = plan.RememberedDisk(word, words, (word,), HoldList(rules, exempt=words))
+    memory = plan.HoldMemory({word: disk}, {word: HoldList(rules, system=words)})
+    assert plan.parse_memory(json.loads(json.dumps(memory.as_json()))) == memory
 
 
 @seed(1)
@@ -84,8 +84,8 @@ def test_the_memory_is_read_as_it_was_stored(word, words, rules):
 def test_no_content_of_the_stored_file_raises_an_error(place, data):
     (place / layers.FILE).parent.mkdir(parents=True, exist_ok=True)
     (place / layers.FILE).write_bytes(data)
-    assert all(isinstance(each, layers.Layer) for found in layers.read(place).values() for each in found)
-    assert isinstance(plan.memory_from(layers.stored(place)), plan.Memory)
+    assert all(isinstance(each, layers.HeldLayer) for found in layers.read(place).values() for each in found)
+    assert isinstance(plan.parse_memory(layers.read_file(place)), plan.HoldMemory)
 
 
 @seed(1)
@@ -159,19 +159,19 @@ def test_a_directory_is_no_file_and_a_missing_unpacker_makes_a_bad_image(place, 
     ],
 )
 def test_mdadm_starts_an_array_that_a_line_names_or_that_auto_permits(text, starts):
-    assert md_settings.parse(text).starts(str(ARRAY), "books") is starts
+    assert md_settings.parse(text).may_assemble(str(ARRAY), "books") is starts
 
 
 @seed(1)
 @given(mixed("ARRAY ", "AUTO ", "UUID=", "name=", "+all", "\n", *" \t#'\"=-/", most=20))
 def test_no_mdadm_conf_keeps_an_array_down_unless_it_says_so(text):
-    assert md_settings.parse(text).starts(str(ARRAY), "books")
+    assert md_settings.parse(text).may_assemble(str(ARRAY), "books")
 
 
 HEADS = {
-    (members.Kind.MD, str(ARRAY), "books"): bytes(labels.MD_AT) + labels.md_label(ARRAY.bytes),
-    (members.Kind.BCACHE, str(ARRAY), ""): bytes(labels.BCACHE_AT) + labels.bcache_label(ARRAY.bytes),
-    (members.Kind.LVM, "sdaxxx-xxxx-xxxx-xxxx-xxxx-xxxx-xxxxxx", "vg"): labels.group_head("vg", THIN, "sda"),
+    (members.MemberKind.MD, str(ARRAY), "books"): bytes(labels.MD_AT) + labels.md_label(ARRAY.bytes),
+    (members.MemberKind.BCACHE, str(ARRAY), ""): bytes(labels.BCACHE_AT) + labels.bcache_label(ARRAY.bytes),
+    (members.MemberKind.LVM, "sdaxxx-xxxx-xxxx-xxxx-xxxx-xxxx-xxxxxx", "vg"): labels.group_head("vg", THIN, "sda"),
 }
 
 

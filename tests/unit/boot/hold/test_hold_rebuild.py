@@ -16,7 +16,7 @@ from lab_hold import DRACUT, IMAGE, STARTERS, SYSTEM, rule
 
 from enforcer.boot.hold import images, initramfs, rebuilding, switch, system_stacks
 from enforcer.boot.hold.listing import LIST
-from enforcer.boot.hold.rebuilding import Rebuilder
+from enforcer.boot.hold.rebuilding import ImageRebuilder
 from enforcer.install import layout, package, safe_boot
 
 HOOK = "etc/initramfs/post-update.d/loader"
@@ -95,7 +95,7 @@ def test_the_old_image_stays_unless_the_new_one_is_read_back_with_the_hold(node,
     assert reload(node)["rebuilt"] and node.found() == []
 
 
-def test_a_failure_leaves_the_other_images_their_turn_and_the_file_of_a_killed_run_goes(node):
+def test_a_failure_does_not_stop_the_other_images_and_the_file_of_a_killed_run_goes(node):
     node.has({"usr/lib/modules/6.1/modules.dep": "", "boot/initrd.img-6.1": content(node)})
     node.has({"boot/.initrd.img-6.12.77.new": "half"})
     build = node.build
@@ -209,7 +209,7 @@ def test_without_a_daemon_the_images_are_rebuilt_if_the_hold_is_on(node):
 def test_a_second_rebuild_waits_for_the_first_and_finds_nothing_to_do(node):
     node.has({LIST: "rules=''"})
     waits, results = threading.Event(), []
-    second = Rebuilder(node.root, node._tool, lambda _: waits.set())
+    second = ImageRebuilder(node.root, node._tool, lambda _: waits.set())
     thread = threading.Thread(target=lambda: results.append(second.rebuild(with_hold=True, asked=False)))
 
     def first_tool(command):
@@ -217,9 +217,9 @@ def test_a_second_rebuild_waits_for_the_first_and_finds_nothing_to_do(node):
         assert waits.wait(30)
         return node._tool(command)
 
-    assert Rebuilder(node.root, first_tool, print).rebuild(with_hold=True, asked=False).rebuilt
+    assert ImageRebuilder(node.root, first_tool, print).rebuild(with_hold=True, asked=False).rebuilt
     thread.join()
-    assert results == [rebuilding.Result()] and len(node.tools) == 1
+    assert results == [rebuilding.RebuildResult()] and len(node.tools) == 1
     with (node.root / rebuilding.LOCK).open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
@@ -232,7 +232,7 @@ def test_a_rebuild_that_no_hold_overtakes_leaves_the_image_without_the_hold(node
         switch.turn_off(node.root)
         return 0
 
-    (failure,) = Rebuilder(node.root, tool, print).rebuild(with_hold=True, asked=False).failures
+    (failure,) = ImageRebuilder(node.root, tool, print).rebuild(with_hold=True, asked=False).failures
     assert "switched off meanwhile" in failure and content(node) == before
 
 

@@ -9,10 +9,10 @@ import pytest
 from lab_hold import ARRAY
 
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.listing import LIST, Listing, Place, pattern
+from enforcer.boot.hold.listing import LIST, DeviceKeys, HoldList, pattern
 from tools.rig.labels import lvm_id
 
-ALL = Listing(("hold:naa.*",))
+ALL = HoldList(("hold:naa.*",))
 NEEDED = "run/systemd/generator/enforcer.needed"
 NAA = "naa.6" + "a" * 31
 
@@ -45,8 +45,10 @@ def test_the_script_and_the_daemon_make_the_same_key_for_each_kind_of_disk(host,
     }
     for name, key in keys.items():
         assert udev.disk_key(host.root, host.number(name)) == key
-        entries = Listing((f"hold:{pattern(key)}",))
-        assert listed(host, entries).event(name, shell=shell)["HOLD"] == entries.verdict(Place(key)) == "hold", name
+        entries = HoldList((f"hold:{pattern(key)}",))
+        assert listed(host, entries).event(name, shell=shell)["HOLD"] == entries.verdict(DeviceKeys(key)) == "hold", (
+            name
+        )
 
 
 def test_both_take_the_first_rule_that_fits_and_the_content_before_the_disk(host):
@@ -61,9 +63,9 @@ def test_both_take_the_first_rule_that_fits_and_the_content_before_the_disk(host
         "hold:naa.* free:uuid/1": "free",
         "free:naa.* hold:uuid/1": "hold",
     }.items():
-        entries = Listing((*rules.split(),))
+        entries = HoldList((*rules.split(),))
         said = listed(host, entries).event("sda", ID_FS_UUID_ENC="1")["HOLD"]
-        assert said == entries.verdict(Place(f"{NAA}/0/fc", "1")) == verdict, rules
+        assert said == entries.verdict(DeviceKeys(f"{NAA}/0/fc", "1")) == verdict, rules
 
 
 def test_the_hold_passes_up_through_volumes_but_not_through_a_layer_that_needs_a_lease(host):
@@ -71,7 +73,7 @@ def test_the_hold_passes_up_through_volumes_but_not_through_a_layer_that_needs_a
     plain, thin = host.activate("plain"), host.activate_thin()
     others = host.map("c", "CRYPT-LUKS2-1-c", "sda"), host.assemble(host.disk("sdb"))
     assert listed(host).verdicts(plain, thin, *others) == "hold hold free free"
-    listed(host, Listing((f"free:lvm/{lvm_id('vg')}{lvm_id('plain')}*", *ALL.rules)))
+    listed(host, HoldList((f"free:lvm/{lvm_id('vg')}{lvm_id('plain')}*", *ALL.rules)))
     assert host.verdicts(plain, thin) == "free hold"
 
 
@@ -112,7 +114,7 @@ def test_a_line_that_starts_the_system_is_exempt_although_it_is_newer_than_the_l
     assert host.event("sda", DEVLINKS="/dev/a /dev/disk/by-uuid/1") == host.event("sdb") == {"HOLD": "free"}
     assert host.event("sda", DEVLINKS="/dev/disk/by-uuid/12")["HOLD"] == "hold"
     # The list knows the system's array, so this is another one of the same name.
-    assert listed(host, Listing(ALL.rules, known=("/dev/md/books",))).verdicts("sdb") == "hold"
+    assert listed(host, HoldList(ALL.rules, known=("/dev/md/books",))).verdicts("sdb") == "hold"
 
 
 def activations(host, entries, verdict, group="VG"):
@@ -131,18 +133,18 @@ def test_plain_volumes_follow_the_gate_except_in_a_group_that_is_leased_whole(ho
     udev.release(host.root)
     (said,) = activations(host, ALL, "hold")
     assert said.startswith("-aay") and "lv_layout=[linear]" in said and said.endswith(" vg\n")
-    assert activations(host, Listing(whole=("v*",)), "hold") == []
+    assert activations(host, HoldList(whole=("v*",)), "hold") == []
 
 
 @pytest.mark.parametrize("verdict", ["hide", "hold"], ids=["listed", "added later"])
 def test_before_the_gate_a_disk_of_the_system_group_starts_only_the_exempt_volumes(host, verdict):
-    own, exempt = activations(host, Listing(system=("A", "B"), exempt=("C",), groups=("VG",)), verdict)
+    own, exempt = activations(host, HoldList(system=("A", "B"), exempt=("C",), groups=("VG",)), verdict)
     assert " -ay " in own and own.endswith('lv_uuid="A" || lv_uuid="B"\n')
     assert " -aay " in exempt and exempt.endswith('--select lv_uuid="C"\n')
 
 
 def test_an_exempt_volume_starts_once_for_each_boot_because_it_may_have_moved_to_another_node(host):
-    entries = Listing(exempt=("C",), groups=("VG",))
+    entries = HoldList(exempt=("C",), groups=("VG",))
     assert len(activations(host, entries, "hide")) == 1
     assert activations(host, entries, "hide") == activations(host, entries, "free") == []
 
@@ -151,11 +153,11 @@ def test_a_root_that_the_list_does_not_know_is_started_by_its_name(host):
     host.has({"proc/cmdline": "root=/dev/mapper/vg-other ro\n"})
     (said,) = activations(host, ALL, "hold")
     assert said.endswith('lv_dm_path="/dev/mapper/vg-other"\n')
-    assert activations(host, Listing(ALL.rules, known=("/dev/mapper/vg-other",)), "hold") == []
+    assert activations(host, HoldList(ALL.rules, known=("/dev/mapper/vg-other",)), "hold") == []
 
 
 def test_a_disk_without_metadata_may_be_the_last_of_the_root_but_a_new_disk_starts_nothing(host):
-    entries = Listing(system=("A",), groups=("VG",), whole=("*",))
+    entries = HoldList(system=("A",), groups=("VG",), whole=("*",))
     (said,) = activations(host, entries, "hide", group="")
     assert said.endswith('lv_uuid="A"\n')
     (host.root / udev.RUN / "started.A").unlink()
@@ -167,7 +169,7 @@ def test_a_disk_without_metadata_may_be_the_last_of_the_root_but_a_new_disk_star
 @pytest.mark.parametrize("root", ['root=UUID="1"', '"root=UUID=1"', 'root="UUID=1"', "root=UUID=2 root=UUID=1"])
 def test_the_last_root_counts_and_its_quotes_do_not(host, root):
     host.has({"proc/cmdline": f"{root} ro\n"})
-    assert activations(host, Listing(ALL.rules, known=("/dev/disk/by-uuid/1",)), "hold") == []
+    assert activations(host, HoldList(ALL.rules, known=("/dev/disk/by-uuid/1",)), "hold") == []
     assert len(activations(host, ALL, "hold")) == 1
 
 
@@ -195,31 +197,31 @@ def test_the_crash_kernel_waits_for_no_gate_and_starts_only_plain_volumes(host):
 def test_both_hold_a_disk_that_no_rule_fits_unless_its_content_is_known_to_be_local(host):
     host.mirror(host.disk("sda"))
     for rules, private, verdict in (((), (), "hold"), ((), (str(ARRAY),), "free"), (("free:naa.*",), (), "free")):
-        entries = Listing(rules, unseen=("yes",), private=private)
+        entries = HoldList(rules, unseen=("yes",), private=private)
         found = listed(host, entries).event("sda")
-        assert found["HOLD"] == entries.verdict(Place(f"{NAA}/0/fc", str(ARRAY))) == verdict
+        assert found["HOLD"] == entries.verdict(DeviceKeys(f"{NAA}/0/fc", str(ARRAY))) == verdict
         assert ("NEW" in found) == (verdict == "hold")
-    assert listed(host, Listing(ALL.rules, unseen=("yes",), private=(str(ARRAY),))).verdicts("sda") == "hold"
+    assert listed(host, HoldList(ALL.rules, unseen=("yes",), private=(str(ARRAY),))).verdicts("sda") == "hold"
 
 
 @pytest.mark.parametrize("layer", ["disk", "partition"])
 def test_on_a_disk_without_an_identity_only_an_unknown_stack_is_held(host, layer):
     host.plain("vda", "254:0")
     member = "vda" if layer == "disk" else host.partition("vda", 1)
-    unseen = Listing(unseen=("yes",))
+    unseen = HoldList(unseen=("yes",))
     assert listed(host, unseen).verdicts("vda", member) == "free free"
     host.label(member, b"", "ext4", "1234")
     assert host.verdicts(member) == "free"
     host.mirror(member)
     assert host.event(member).items() >= {"HOLD": "hold", "NEW": "keyless"}.items()
-    for entries in (Listing(unseen=("yes",), private=(str(ARRAY),)), Listing()):
+    for entries in (HoldList(unseen=("yes",), private=(str(ARRAY),)), HoldList()):
         assert listed(host, entries).verdicts(member) == "free"
 
 
 def test_a_stack_on_a_loop_file_is_not_held(host):
     host.virtual("loop0", "7:0")
     host.mirror("loop0")
-    assert listed(host, Listing(unseen=("yes",))).verdicts("loop0") == "free"
+    assert listed(host, HoldList(unseen=("yes",))).verdicts("loop0") == "free"
 
 
 def test_systemd_starts_the_script_through_a_shell(host):
@@ -233,7 +235,7 @@ def test_a_member_with_neither_an_identity_nor_a_uuid_is_not_held(host):
     """No list could ever call it local."""
     host.plain("vda", "254:0")
     host.label("vda", b"", "isw_raid_member", "")
-    assert listed(host, Listing(unseen=("yes",))).verdicts("vda") == "free"
+    assert listed(host, HoldList(unseen=("yes",))).verdicts("vda") == "free"
 
 
 @pytest.mark.parametrize(("disk", "starts"), [("vda", True), ("sda", False)])
@@ -243,7 +245,7 @@ def test_the_volume_of_var_starts_on_a_disk_without_an_identity_whose_group_has_
     host.disk("sda")
     host.group(disk)
     var = "/dev/mapper/vg-var"
-    listed(host, Listing(unseen=("yes",), known=(var,))).has({NEEDED: f"{var}\n"})
+    listed(host, HoldList(unseen=("yes",), known=(var,))).has({NEEDED: f"{var}\n"})
     host.has({"usr/bin/lvm": '#!/bin/sh\necho "$@"\n'})
     host.has({"usr/bin/systemd-run": '#!/bin/sh\nuntil [ "$1" = /bin/sh ]; do shift; done\nexec "$@"\n'})
     for name in ("lvm", "systemd-run"):

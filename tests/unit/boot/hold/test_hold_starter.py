@@ -11,12 +11,12 @@ from lab_hold import ARRAY, CACHED, Host
 
 from enforcer.boot import layer_commands, stack
 from enforcer.boot.fstab import tables
-from enforcer.boot.fstab.layers import BCACHE, CRYPT, MD, VOLUME, Layer
+from enforcer.boot.fstab.layers import BCACHE, CRYPT, MD, VOLUME, HeldLayer
 from enforcer.boot.hold.listing import LIST
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError
 
-MIRROR, THIN = Layer(MD, "/dev/md/books", str(ARRAY)), Layer(VOLUME, "vg/thin", "ID")
+MIRROR, THIN = HeldLayer(MD, "/dev/md/books", str(ARRAY)), HeldLayer(VOLUME, "vg/thin", "ID")
 ASSEMBLE = f"mdadm --assemble --run /dev/md/books --uuid={ARRAY}"
 
 
@@ -33,7 +33,7 @@ class Boot(Host):
     def start(self, *layers):
         self.layers = layers or None
         (line,) = tables.parse(b"UUID=1 /srv xfs x-enforcer")
-        stack.Stack(
+        stack.StackStarter(
             line, tables.parse_crypttab(self.crypttab), self, self, Output(io.StringIO()), self._tool, self.root
         ).start()
         return self.done
@@ -91,7 +91,7 @@ def test_a_layer_that_runs_is_not_started_again(boot):
 
 def test_a_member_of_bcache_is_registered_once(boot):
     boot.bcache(boot.disk("sda"))
-    layer = Layer(BCACHE, "/dev/bcache0", str(CACHED))
+    layer = HeldLayer(BCACHE, "/dev/bcache0", str(CACHED))
     ((_, command),) = boot.start(layer)
     boot.write(boot.dirs["sda"] / "bcache/state", "")
     assert "/sys/fs/bcache/register" in command and command.endswith("/dev/sda") and len(boot.start(layer)) == 1
@@ -111,7 +111,7 @@ def test_nothing_starts_without_the_hold_or_if_the_device_is_there(boot):
         ((MIRROR, THIN), "Vwi---tz--", "in vain for the disks of the md array"),
         ((THIN,), "", "in vain for the disks of the volume vg/thin"),
         ((THIN,), "rwi---r-p-", "in vain for the disks of the volume vg/thin"),
-        ((Layer(VOLUME, "vg/thin"),), "Vwi---tz--\nVwi---tz--", "two volumes are called vg/thin"),
+        ((HeldLayer(VOLUME, "vg/thin"),), "Vwi---tz--\nVwi---tz--", "two volumes are called vg/thin"),
     ],
     ids=range(5),
 )
@@ -153,7 +153,7 @@ def test_lvm_runs_if_the_holder_goes_within_the_time_that_three_of_its_runs_woul
     assert [at_s for at_s, _ in boot.start(THIN)] == [gone_s]
 
 
-def test_lvm_runs_if_the_daemon_cannot_tell_the_holder_and_a_plain_volume_needs_no_question(boot):
+def test_lvm_runs_if_the_daemon_cannot_determine_the_holder_and_a_plain_volume_needs_no_question(boot):
     def unknown():
         raise EnforcerError("unknown verb")
 
@@ -164,7 +164,7 @@ def test_lvm_runs_if_the_daemon_cannot_tell_the_holder_and_a_plain_volume_needs_
 
 
 def test_only_a_boot_starts_the_other_volumes_of_the_pool_and_the_line_does_not_depend_on_them(boot):
-    boot.holder = lambda: {"siblings": [Layer(VOLUME, "vg/a", "A"), Layer(VOLUME, "vg/b", "B")]}
+    boot.holder = lambda: {"siblings": [HeldLayer(VOLUME, "vg/a", "A"), HeldLayer(VOLUME, "vg/b", "B")]}
     assert len(boot.start(THIN)) == 1
     boot.state, boot.done, tool = "starting", [], boot._tool
     boot._tool = lambda command: (int("-aay" in command), tool(command)[1])
@@ -195,7 +195,7 @@ def test_an_encrypted_device_is_unlocked_by_its_unit_also_if_systemd_takes_that_
         return int("is-active" in command and not is_active), ""
 
     boot.crypttab, boot._tool = b"my-vault /dev/sda", with_units
-    boot.more = {"unlocking": [Layer(CRYPT, "/dev/mapper/my-vault"), THIN]}
+    boot.more = {"unlocking": [HeldLayer(CRYPT, "/dev/mapper/my-vault"), THIN]}
     assert len(boot.start()) == 1
     assert units[1:] == [(verb, "systemd-cryptsetup@my\\x2dvault.service") for verb in verbs]
 
@@ -211,5 +211,5 @@ def test_an_encrypted_device_is_unlocked_by_its_unit_also_if_systemd_takes_that_
 )
 def test_otherwise_an_encrypted_device_is_left_to_its_own_line(boot, state, crypttab):
     boot.state, boot.crypttab = state, crypttab
-    boot.more = {"layers": [], "unlocking": [Layer(CRYPT, "/dev/mapper/vault"), THIN]}
+    boot.more = {"layers": [], "unlocking": [HeldLayer(CRYPT, "/dev/mapper/vault"), THIN]}
     assert boot.start() == []

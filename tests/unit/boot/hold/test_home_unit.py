@@ -14,8 +14,8 @@ from lab_hold import ARRAY
 
 from enforcer.boot import home, layer_commands
 from enforcer.boot.fstab import homes
-from enforcer.boot.fstab.homes import Home
-from enforcer.boot.fstab.layers import MD, VOLUME, Layer
+from enforcer.boot.fstab.homes import HomeNote
+from enforcer.boot.fstab.layers import MD, VOLUME, HeldLayer
 from enforcer.boot.generator import generator
 from enforcer.boot.hold.listing import LIST
 from enforcer.boot.layer_commands import TRIES, LayerCommands
@@ -26,7 +26,7 @@ OF_0_7 = """{"schema": 1, "stacks": {"3f1c0a9be277": {
  "name": "the md array data", "unit": "11111111222233334444555555555555", "rank": 42, "token": 41,
  "boot_id": "9c1b", "disks": ["wwn-0x6a", "wwn-0x6b/p1"], "device": "/dev/md/data", "starts": true, "manager": "",
  "users": ["db@main.service"], "missed": false}}}"""
-DATA = Home(
+DATA = HomeNote(
     *("the md array data", "11111111222233334444555555555555", 42, 41, "9c1b", ("wwn-0x6a", "wwn-0x6b/p1")),
     *("/dev/md/data", True, "", ("db@main.service",)),
 )
@@ -56,10 +56,10 @@ def generated(host):
 
 def test_the_boot_wants_one_unit_for_each_group_of_stacks_and_puts_their_users_after_it(host):
     noted = {
-        "a": Home("a", "vg", starts=True, users=("db.service", "x\nRequires=y.service")),
-        "b": Home("b", "vg", starts=True, users=("web.service",)),
-        "c": Home("c", "lined", users=("db.service",)),
-        "d": Home("d", "moved", starts=True, manager="Pacemaker"),
+        "a": HomeNote("a", "vg", starts=True, users=("db.service", "x\nRequires=y.service")),
+        "b": HomeNote("b", "vg", starts=True, users=("web.service",)),
+        "c": HomeNote("c", "lined", users=("db.service",)),
+        "d": HomeNote("d", "moved", starts=True, manager="Pacemaker"),
     }
     normal = generated(host.has({homes.FILE: homes.text(noted), LIST: ""}))
     assert [each.name for each in normal.glob("multi-user.target.wants/*")] == ["enforcer-stack@vg.service"]
@@ -80,7 +80,7 @@ def test_the_unit_does_not_run_without_a_gate_that_enforces():
     }
 
 
-START = {"layers": [Layer(VOLUME, "vg/thin", "A"), Layer(VOLUME, "vg/pool", "B")]}
+START = {"layers": [HeldLayer(VOLUME, "vg/thin", "A"), HeldLayer(VOLUME, "vg/pool", "B")]}
 
 
 class Boot:
@@ -93,23 +93,23 @@ class Boot:
 
     def run(self, verdict):
         self._verdict, output = verdict, Output(self.said)
-        home.Homecoming("vg", self, LayerCommands(output, self._lvm, self.root), self, output).run()
+        home.HomeStackStarter("vg", self, LayerCommands(output, self._lvm, self.root), self, output).run()
         return self.started
 
     def ask(self, *_):
-        other = {"name": "the mirror", "layers": [Layer(VOLUME, "vg/mirror", "M")]}
+        other = {"name": "the mirror", "layers": [HeldLayer(VOLUME, "vg/mirror", "M")]}
         return {"stacks": [{"name": "the pool", **self._verdict(self.now_s)}, other]}
 
     def sleep(self, seconds):
         self.now_s += seconds
 
-    def say_ready(self):
+    def notify_ready(self):
         self.ready_s = self.now_s
 
-    def daemon_comes(self):
+    def is_daemon_expected(self):
         return self.has_daemon
 
-    def manager_comes(self):
+    def is_manager_expected(self):
         return self.has_manager
 
     def _lvm(self, command):
@@ -159,7 +159,7 @@ def test_the_users_of_an_array_wait_for_the_volumes_that_udev_activates_on_it(ho
     monkeypatch.setattr(layer_commands, "time", home.time)
     host.mirror(host.disk("sda"))
     boot.root, boot._lvm = host.root, tool
-    boot.ask = lambda *_: {"stacks": [{"name": "the array", "layers": [Layer(MD, "/dev/md/books", str(ARRAY))]}]}
+    boot.ask = lambda *_: {"stacks": [{"name": "the array", "layers": [HeldLayer(MD, "/dev/md/books", str(ARRAY))]}]}
     boot.run(None)
     assert "mdadm --assemble" in boot.said.getvalue() and boot.now_s == 5
 
@@ -187,6 +187,6 @@ def test_a_command_that_hangs_holds_up_the_boot_no_longer_than_a_line_does(tmp_p
         raise EnforcerError("it has ended")
 
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(home, "BOOT_WAITS_S", 0.01)
-    monkeypatch.setattr(home.Homecoming, "run", hang)
+    monkeypatch.setattr(home, "BOOT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(home.HomeStackStarter, "run", hang)
     assert home.main(["vg"]) == 1 and told == ["--ready\n"]

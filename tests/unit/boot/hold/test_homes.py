@@ -8,8 +8,8 @@ from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA, MIRROR
 
 from enforcer.boot.fstab import homes
-from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
-from enforcer.cluster.view import NoCluster, Opinion, Stance
+from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
+from enforcer.cluster.view import NoCluster, Opinion, OpinionKind
 from enforcer.daemon import assembly
 from enforcer.daemon.homes import users
 from enforcer.daemon.requests import callers
@@ -59,7 +59,7 @@ def test_a_move_back_makes_the_first_node_the_home_again(site):
     assert two.reboot().starts() == [] and one.reboot().starts() == BOTH
 
 
-def test_a_use_that_is_over_before_the_next_look_moves_the_home_too(site):
+def test_a_use_that_is_over_before_the_next_scan_moves_the_home_too(site):
     one, two = site.one.up(), site.two.up()
     one.run_stacks().stop_stacks()
     site.pass_s(9.5 - site.now_s % 9)  # the hold has just looked
@@ -205,7 +205,7 @@ def test_a_stack_leaves_the_note_with_its_labels_or_after_a_day_without_its_disk
     assert one.reasons() == {"its disks have been missing for a day"} and one.noted() == {}
 
 
-def test_a_first_look_that_comes_before_that_of_udev_forgets_no_stack(site):
+def test_a_first_scan_that_comes_before_that_of_udev_forgets_no_stack(site):
     one = site.one.policy(rule("enforce", "vg:vg")).up()
     one.announce("add", thin := one.activate_thin(), "dm-0", "dm-1", "dm-2")
     site.runner.run(one.gate.open(one.number(thin)))
@@ -250,7 +250,7 @@ def test_the_store_of_one_node_starts_no_shared_stack(site, monkeypatch):
     one.set("store", kind=StoreKind.SQLITE)
     one.set("cluster", view=type(one.settings.cluster.view)("pacemaker"))
     monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
-    monkeypatch.setattr(leftovers, "wire", lambda *_: leftovers.Leftovers(is_shut_down=lambda _: False))
+    monkeypatch.setattr(leftovers, "wire", lambda *_: leftovers.LeftoversFeature(is_shut_down=lambda _: False))
     assert one.up().starts() == [] and one.reasons() == {"no lease store for a multi-attached device"}
     assert one.policy(rule("enforce", "wwn-*", more="multi_attached = false")).starts() == BOTH
 
@@ -270,9 +270,9 @@ class Pacemaker(NoCluster):
 
     async def opinion(self, use):
         if self.is_down:
-            return Opinion(Stance.OBJECTS, "no quorum", may_pass=True)
+            return Opinion(OpinionKind.OBJECTS, "no quorum", may_pass=True)
         is_managed = self.has_group and "vg:vg" in use.aliases
-        return Opinion(Stance.OBJECTS if is_managed else Stance.NO_OBJECTION, "")
+        return Opinion(OpinionKind.OBJECTS if is_managed else OpinionKind.NO_OBJECTION, "")
 
 
 def test_pacemaker_is_asked_at_boot_because_its_resource_may_be_newer_than_the_note(site, monkeypatch):
@@ -290,7 +290,7 @@ def test_pacemaker_is_asked_at_boot_because_its_resource_may_be_newer_than_the_n
 
 def test_an_array_whose_resource_is_stopped_is_known_by_its_path(site, monkeypatch):
     def view(*arguments):
-        arguments[-2]([Managed("raid", (path,), agent="mdraid")])
+        arguments[-2]([ManagedResource("raid", (path,), agent="mdraid")])
         return Pacemaker()
 
     one = site.one.up().run_stacks()
@@ -337,12 +337,12 @@ def test_the_services_that_have_a_stack_open_are_noted_unless_the_store_or_a_log
         def get(self, unit, _key):
             return {"early.service": ["network-pre.target"]}.get(unit, ["multi-user.target"])
 
-    monkeypatch.setattr(users, "Systemd", Systemd)
+    monkeypatch.setattr(users, "SystemdBus", Systemd)
     one = site.one.up().run_stacks()
     groups = ("system.slice/db.service/a", "system.slice/etcd.service", "system.slice/early.service", "a.slice/b.scope")
     for pid, group in enumerate(groups, 100):
         one.write(f"proc/{pid}/cgroup", f"0::/{group}\n")
-        use = abi.Use(dev=one.number("md0").to_kernel(), tgid=pid, flags=abi.UseFlag.BY_PROGRAM)
+        use = abi.UseEntry(dev=one.number("md0").to_kernel(), tgid=pid, flags=abi.UseFlag.BY_PROGRAM)
         one.gate.tables.uses.put(pid, use)
     site.pass_s(30)
     assert {name: home.users for name, home in one.noted().items()} == {BOOKS: ("db.service",), GUESTS: ()}

@@ -11,14 +11,14 @@ import lab_control
 import pytest
 from lab_hold import ARRAY, THIN
 
-from enforcer.boot.fstab.layers import CRYPT, MD, VOLUME, Layer
+from enforcer.boot.fstab.layers import CRYPT, MD, VOLUME, HeldLayer
 from enforcer.boot.hold import line_stacks
 from enforcer.boot.hold.line_stacks import LineStacks
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.model.disks import disk_facts
 
-BOOKS, OTHER = Layer(MD, "/dev/md/books", str(ARRAY)), Layer(MD, "/dev/md/other", "2")
-VOLUME_ON_IT = Layer(VOLUME, "vg/thin")
+BOOKS, OTHER = HeldLayer(MD, "/dev/md/books", str(ARRAY)), HeldLayer(MD, "/dev/md/other", "2")
+VOLUME_ON_IT = HeldLayer(VOLUME, "vg/thin")
 BY_UUID, BY_NAME = "/dev/disk/by-uuid/1", "/dev/vg/thin"
 
 
@@ -61,14 +61,14 @@ def test_a_standby_learns_the_layers_and_keeps_them_without_the_other_node(site,
     assert told(two.reboot(), device) == ["/dev/md/books", "vg/thin"]
 
 
-def test_the_members_of_an_array_are_told_by_their_labels_which_udev_may_not_know(site):
+def test_the_members_of_an_array_are_identified_by_their_labels_which_udev_may_not_know(site):
     two = site.two.has({"etc/fstab": "/dev/md/books /srv xfs noauto"})
     two.udev("sda"), two.udev("sdb")
     answer = two.up().ask("hold-layers", device="/dev/md/books", anew=True)
     assert answer["members"] == {str(ARRAY): ["/dev/sda", "/dev/sdb"]}
 
 
-def test_the_layers_above_an_encrypted_device_are_told_apart_from_those_that_a_boot_starts(node):
+def test_the_layers_above_an_encrypted_device_are_distinguished_from_those_that_a_boot_starts(node):
     node.link(node.map("vault", "CRYPT-LUKS2-1-vault", node.assemble(node.disk("sda"))), "disk/by-uuid/1")
     node.has({"etc/fstab": "UUID=1 /srv xfs noauto"}).hold().remove("dm-0")
     answer = node.start().ask("hold-layers", device=BY_UUID, anew=True)
@@ -77,12 +77,12 @@ def test_the_layers_above_an_encrypted_device_are_told_apart_from_those_that_a_b
 
 def published(lines, before=None, entries=()):
     known = LineStacks(before or {}, entries, lambda _: True)
-    known.see(lines, {})
-    return line_stacks.entries(known.to_keep(lines))
+    known.record_running(lines, {})
+    return line_stacks.entries(known.notes_to_keep(lines))
 
 
 def below(entries, path=BY_UUID, own=None, is_here=lambda _: True):
-    return LineStacks({}, entries, is_here).below(path, own)
+    return LineStacks({}, entries, is_here).layers_below(path, own)
 
 
 def test_the_node_that_has_seen_a_change_last_is_right():
@@ -96,7 +96,7 @@ def test_a_name_that_may_mean_another_stack_here_is_not_taken_from_a_peer():
     label = "/dev/disk/by-label/data"
     entries = published({label: (BOOKS, VOLUME_ON_IT), "/dev/md0": (BOOKS,)})
     assert below(entries, label) and not below(entries, label, is_here=lambda _: False)
-    assert below(entries, label, own=(Layer(VOLUME, "own/v"),)) == (Layer(VOLUME, "own/v"),)
+    assert below(entries, label, own=(HeldLayer(VOLUME, "own/v"),)) == (HeldLayer(VOLUME, "own/v"),)
     assert below(entries, "/dev/md0") is None
 
 
@@ -125,5 +125,5 @@ def test_a_start_waits_longer_for_its_layers_than_for_other_answers(tmp_path):
             return {"layers": []}
 
     with contextlib.closing(lab_control.Daemon(tmp_path / "socket")) as daemon:
-        daemon.replies, client = Slow(), Client(daemon.path, timeout=0.01)
+        daemon.replies, client = Slow(), ControlClient(daemon.path, timeout=0.01)
         assert client.ask("hold-layers") == {"layers": []}

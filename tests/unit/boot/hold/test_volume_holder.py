@@ -8,7 +8,7 @@ from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA
 
 from enforcer.boot.hold.listing import dashed
-from enforcer.daemon.fencing.blockers import InTheWay
+from enforcer.daemon.fencing.blockers import BlockerHandler
 from enforcer.daemon.leases.release import release_notices
 from enforcer.model.disks.disk_facts import USE
 from enforcer.model.disks.resource import ResourceId
@@ -31,14 +31,14 @@ def test_the_node_that_runs_a_pool_is_named_on_the_other_until_it_stops_it(site)
 
 
 @pytest.mark.parametrize(("whole", "is_held"), [((), False), (("vg",), True)])
-def test_another_volume_of_the_group_is_in_the_way_only_if_that_is_leased_whole(site, whole, is_held):
+def test_another_volume_of_the_group_blocks_only_if_that_is_leased_whole(site, whole, is_held):
     site.one.set("lvm", whole_groups=whole)
     site.old_peer().take("sdc", f"lv-{lvm_id('plain')}")
     assert ("held" in told(site.one.up())) is is_held is ("held" in told(site.one, "plain"))
 
 
 @pytest.mark.parametrize("liveness", Liveness)
-def test_a_holder_that_the_gate_would_take_over_or_evict_is_not_in_the_way(site, liveness):
+def test_a_holder_that_the_gate_would_take_over_or_evict_does_not_block(site, liveness):
     site.old_peer().take("sdc", METADATA)
     site.told["old"] = liveness
     answer = told(site.one.up())
@@ -67,12 +67,12 @@ def test_a_stranded_holder_meets_the_fence_agents_and_the_fencings_of_the_cluste
         site.fenced.add(("old", "old-0"))
         return True
 
-    demands, explain = [], InTheWay.explain
-    monkeypatch.setattr(InTheWay, "explain", lambda self, denied: demands.append(denied) or explain(self, denied))
+    demands, explain = [], BlockerHandler.explain
+    monkeypatch.setattr(BlockerHandler, "explain", lambda self, denied: demands.append(denied) or explain(self, denied))
     site.old_peer().take("sdc", METADATA)
     del site.alive["old"]
     assert "held" in told(site.one.up()) and len(demands) == 1
-    monkeypatch.setattr(InTheWay, "freed", freed)
+    monkeypatch.setattr(BlockerHandler, "check_fenced", freed)
     assert "held" not in told(site.one)
 
 
@@ -81,7 +81,7 @@ def test_the_answer_has_the_time_for_which_the_gate_would_wait(site):
     (lease,) = old.take("sdc", METADATA).leases
     assert told(one)["wait_s"] == 0
     assert told(one.policy(rule("enforce", "wwn-*", more='wait = "7s"')))["wait_s"] == 7
-    old.take_resource(ResourceId(WISHES, ("old", "leaving-1")), leaving0=f"{release_notices._mark(lease)}.01")
+    old.take_resource(ResourceId(WISHES, ("old", "leaving-1")), leaving0=f"{release_notices._lease_tag(lease)}.01")
     assert told(one)["wait_s"] > 7
 
 

@@ -46,7 +46,7 @@ def test_a_hole_in_the_self_test_says_how_to_report_it(
     daemon.replies = {"status": {}}
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr("signal.signal", lambda *a: None)  # its handlers would outlast the test
-    monkeypatch.setattr(full, "run", lambda _: [full.Row("mount(2)")])
+    monkeypatch.setattr(full, "run", lambda _: [full.SelfTestResult("mount(2)")])
     assert main(["selftest", "--socket", str(daemon.path)]) == 1
     assert leads_to_a_section(capsys.readouterr().out, installed)
 
@@ -57,7 +57,7 @@ def test_a_start_whose_probe_gets_no_answer_says_how_to_report_it(
     def late() -> list[str]:
         raise TimeoutError
 
-    monkeypatch.setattr(probe, "_holes", late)
+    monkeypatch.setattr(probe, "_find_holes", late)
     with pytest.raises(EnforcerError) as error:
-        asyncio.run(probe.drive([]))
+        asyncio.run(probe.run_self_test([]))
     assert leads_to_a_section(error.value.hint, installed)

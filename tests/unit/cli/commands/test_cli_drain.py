@@ -36,7 +36,7 @@ def test_nothing_held_is_the_end(daemon: Daemon, capsys: pytest.CaptureFixture[s
 def test_what_is_left_is_named(
     daemon: Daemon, left: dict[str, object], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(drain, "commands", lambda data: iter(()))
+    monkeypatch.setattr(drain, "unmount_commands", lambda data: iter(()))
     daemon.replies = {"who": {**ME, **left}}
     assert go(daemon) == Exit.FAILURE
     said = capsys.readouterr().err
@@ -59,7 +59,7 @@ def test_a_store_without_an_answer_is_not_nothing(daemon: Daemon, capsys: pytest
 
 
 @pytest.mark.parametrize("wait", ["-1", "nan"])
-def test_a_wait_that_is_none_is_a_mistake(daemon: Daemon, wait: str) -> None:
+def test_a_wait_that_is_none_is_an_error(daemon: Daemon, wait: str) -> None:
     assert main(["drain", f"--wait={wait}", "--socket", str(daemon.path)]) == Exit.USAGE
     assert daemon.requests == []
 
@@ -76,7 +76,7 @@ def test_it_unmounts_a_disk_that_has_lost_its_rule_and_kept_its_lease(tmp_path: 
         {"dev": "8:3", "state": "unguarded", "resources": []},
     ]
     who = {**ME, "leases": [MINE, {**LEASE, "resource": "wwn-0x5000c500aa/p2"}], "devices": devices}
-    assert list(drain.commands(who, tmp_path)) == [("umount", "--no-canonicalize", "/srv/1")]
+    assert list(drain.unmount_commands(who, tmp_path)) == [("umount", "--no-canonicalize", "/srv/1")]
 
 
 def test_it_ends_our_uses_and_no_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,7 +103,7 @@ def test_it_ends_our_uses_and_no_others(tmp_path: Path, monkeypatch: pytest.Monk
         "34 21 0:46 / /home/u/m rw - fuse.own /home/u/dead/x rw\n"
     )
     monkeypatch.setattr(Path, "stat", look)
-    assert list(drain.commands({"devices": [LIVE, *OTHERS]}, tmp_path)) == [
+    assert list(drain.unmount_commands({"devices": [LIVE, *OTHERS]}, tmp_path)) == [
         ("swapoff", "/dev/sdb1"),
         ("umount", "--no-canonicalize", "/srv/a b"),
         ("umount", "--no-canonicalize", "/srv/c"),
@@ -112,17 +112,17 @@ def test_it_ends_our_uses_and_no_others(tmp_path: Path, monkeypatch: pytest.Monk
 
 @pytest.mark.thorough
 def test_what_does_not_end_holds_up_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(drain, "TRY_S", 1.0)
+    monkeypatch.setattr(drain, "ATTEMPT_WAIT_S", 1.0)
     running: dict[drain.Command, drain.subprocess.Popen[bytes]] = {}
     why: dict[drain.Command, str] = {}
     for command in (("sleep", "20"), ("sh", "-c", "echo target is busy; exit 32"), ("true",)):
-        drain._advance(command, running, why)
+        drain._poll_command(command, running, why)
     assert why == {
         ("sleep", "20"): "sleep 20 does not end",
         ("sh", "-c", "echo target is busy; exit 32"): "target is busy",
     }
     assert list(running) == [("sleep", "20")]
-    drain._advance(("sleep", "20"), running, why)
+    drain._poll_command(("sleep", "20"), running, why)
     assert len(running) == 1, "it is not started again"
     running["sleep", "20"].kill()
     running["sleep", "20"].communicate()
@@ -135,7 +135,9 @@ def test_a_reservation_that_stays_is_named_and_is_no_failure(
     daemon.replies = {"who": {**WHO, **ME}, "reservations-give-up": {"reservations_left": [left]}}
     assert go(daemon) == 0 and capsys.readouterr().out == "wwn-a: it stays; wait\nno lease is held here\n"
     assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] == [left]
-    daemon.replies["status"] = {"findings": [each.as_json() for each in own.of_status({"reservations_left": [left]})]}
+    daemon.replies["status"] = {
+        "findings": [each.as_json() for each in own.node_findings({"reservations_left": [left]})]
+    }
     assert main(["status", "--socket", str(daemon.path)]) == 0
     assert "! wwn-a: it stays [reservation-left]" in capsys.readouterr().out
 
@@ -154,5 +156,7 @@ def test_it_unmounts_fuse_on_our_disk_and_follows_no_path_of_a_user(tmp_path, mo
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/swaps").write_text("Filename Type Size Used Priority\n")
     (tmp_path / "proc/self/mountinfo").write_text(f"31 21 0:40 / /srv rw - fuse.ext4 {source} rw\n")
-    monkeypatch.setattr(drain, "_number", lambda _: LIVE["dev"])
-    assert list(drain.commands({"devices": [LIVE]}, tmp_path)) == [("umount", "--no-canonicalize", "/srv")] * ends
+    monkeypatch.setattr(drain, "_device_number", lambda _: LIVE["dev"])
+    assert (
+        list(drain.unmount_commands({"devices": [LIVE]}, tmp_path)) == [("umount", "--no-canonicalize", "/srv")] * ends
+    )

@@ -56,9 +56,9 @@ def node(tmp_path: Path, daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> Nod
     made = Node(tmp_path, daemon)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(drain, "_ROOT", tmp_path)
-    monkeypatch.setattr(drain, "_number", lambda path: made.numbers.get(path, LEASED["dev"]))
-    monkeypatch.setattr(drain, "commands", lambda _: iter(()))
-    monkeypatch.setattr(drain, "_advance", lambda command, *_: made.ran.append(command))
+    monkeypatch.setattr(drain, "_device_number", lambda path: made.numbers.get(path, LEASED["dev"]))
+    monkeypatch.setattr(drain, "unmount_commands", lambda _: iter(()))
+    monkeypatch.setattr(drain, "_poll_command", lambda command, *_: made.ran.append(command))
     # Only the drain's own pause frees the disk, and not that of a thread which another test has left.
     clock = SimpleNamespace(**vars(drain.time) | {"sleep": lambda _: daemon.replies.update(who={**WHO, "devices": []})})
     monkeypatch.setattr(drain, "time", clock)
@@ -147,5 +147,5 @@ def test_a_container_that_ignores_sigterm_keeps_it_only_for_half_the_wait(node: 
 
 def test_one_that_somebody_keeps_open_holds_up_no_other_step(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.loop(CSI)
-    monkeypatch.setattr(drain, "deactivations", lambda _: [("lvchange",)])
+    monkeypatch.setattr(drain, "deactivate_commands", lambda _: [("lvchange",)])
     assert node.drain() == [*DETACH, ("lvchange",)]

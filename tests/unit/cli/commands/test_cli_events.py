@@ -20,10 +20,10 @@ from enforcer.audit.record import Origin
 from enforcer.audit.writer import AuditLog
 from enforcer.cli import event_stream
 from enforcer.cli.main import main
-from enforcer.cli.views.event_lines import line
-from enforcer.daemon.control.events import News
-from enforcer.daemon.control.server import Control
-from enforcer.frontend.control_client import Client
+from enforcer.cli.views.event_lines import format_event
+from enforcer.daemon.control.events import EventPublisher
+from enforcer.daemon.control.server import ControlServer
+from enforcer.frontend.control_client import ControlClient
 from enforcer.model.events import GONE, LEASE_GONE, LEASE_TAKEN, MOUNTED
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.util.errors import Exit, PermissionRefused
@@ -42,7 +42,7 @@ class Telling:
     """A daemon that does nothing but tell events."""
 
     where: Path
-    news: News = field(default_factory=lambda: News("node-1"))
+    news: EventPublisher = field(default_factory=lambda: EventPublisher("node-1"))
 
     @property
     def socket(self) -> Path:
@@ -55,7 +55,7 @@ class Telling:
 
         async def serve() -> None:
             log = AuditLog(self.where / "audit.jsonl", Origin("node-1", "boot-1"))
-            control = Control(
+            control = ControlServer(
                 self.socket, reading={}, acting={}, audit=log, group=None, news=self.news, for_peer={}, notice=None
             )
             await control.start()
@@ -83,7 +83,7 @@ class Telling:
         asyncio.run_coroutine_threadsafe(_call(what, *args, **more), self.loop).result()
 
     def mounts(self, mount: GuardedMount) -> None:
-        self.news.begins(MOUNTED, mount.id, mount.facts())
+        self.news.emit_begin(MOUNTED, mount.id, mount.as_json())
 
 
 async def _call(what: Callable[..., object], *args: object, **more: object) -> None:
@@ -105,14 +105,14 @@ def test_what_is_in_use_now_is_printed_one_object_a_line(telling: Telling, capsy
     with telling.running():
         assert main(["events", "--now", "--json", "--socket", str(telling.socket)]) == Exit.OK
     first, second = map(json.loads, capsys.readouterr().out.splitlines())
-    assert {**first, **DB.facts()} == first and {**second, **WWW.facts()} == second
+    assert {**first, **DB.as_json()} == first and {**second, **WWW.as_json()} == second
     assert first["now"] is True and first["schema"] == 1
 
 
 def test_people_read_a_line_for_each(telling: Telling, capsys: pytest.CaptureFixture[str]) -> None:
     telling.mounts(DB)
     telling.mounts(WWW)
-    telling.news.begins(LEASE_TAKEN, "wwn-b", LEASE)
+    telling.news.emit_begin(LEASE_TAKEN, "wwn-b", LEASE)
     with telling.running():
         main(["events", "--now", "--socket", str(telling.socket)])
     db, www, lease = (row[21:] for row in capsys.readouterr().out.splitlines())
@@ -122,18 +122,18 @@ def test_people_read_a_line_for_each(telling: Telling, capsys: pytest.CaptureFix
 
 
 def test_the_end_of_a_use_says_why() -> None:
-    gone = {**DB.facts(), "event": GONE, "time": "?"}
-    assert line({**gone, "why": "unmounted"}) == "?  sdb (ext4) is not mounted any more; it was at /srv/db"
-    assert "is not guarded any more" in line({**gone, "why": "unguarded"})
-    assert "the lease of wwn-b IS LOST" in line({**LEASE, "event": LEASE_GONE, "why": "lost"})
+    gone = {**DB.as_json(), "event": GONE, "time": "?"}
+    assert format_event({**gone, "why": "unmounted"}) == "?  sdb (ext4) is not mounted any more; it was at /srv/db"
+    assert "is not guarded any more" in format_event({**gone, "why": "unguarded"})
+    assert "the lease of wwn-b IS LOST" in format_event({**LEASE, "event": LEASE_GONE, "why": "lost"})
 
 
 def test_a_restart_of_the_daemon_is_bridged(telling: Telling) -> None:
     """What has ended or begun meanwhile is told as missed, and what has not changed is not told again."""
     away: list[str] = []
     telling.mounts(DB)
-    telling.news.begins(LEASE_TAKEN, "wwn-b", LEASE)
-    events = event_stream.follow(Client(telling.socket), away.append, pause_s=0.01)
+    telling.news.emit_begin(LEASE_TAKEN, "wwn-b", LEASE)
+    events = event_stream.follow(ControlClient(telling.socket), away.append, pause_s=0.01)
     with telling.running():
         assert [_short(next(events)) for _ in range(3)] == [
             ("mounted", DB.id, False),
@@ -143,17 +143,17 @@ def test_a_restart_of_the_daemon_is_bridged(telling: Telling) -> None:
         telling.do(telling.mounts, WWW)
         assert _short(next(events)) == ("mounted", WWW.id, False)
     again = Telling(telling.where)
-    again.news.begins(LEASE_TAKEN, "wwn-b", LEASE)
+    again.news.emit_begin(LEASE_TAKEN, "wwn-b", LEASE)
     again.mounts(GuardedMount("8:48@3", "8:48", "sdd", (), "ext4", False, ("/mnt",), ""))
     with again.running():
         missed = sorted(_short(next(events)) for _ in range(3))
         assert missed == [("gone", DB.id, True), ("gone", WWW.id, True), ("mounted", "8:48@3", True)]
-        again.do(again.news.ends, LEASE_TAKEN, "wwn-b", LEASE_GONE, why="given back")
+        again.do(again.news.emit_end, LEASE_TAKEN, "wwn-b", LEASE_GONE, why="given back")
         assert _short(next(events)) == ("lease-gone", "wwn-b", False)
     assert away == ["enforcerd has ended"]
 
 
-class Refusing(Client):
+class Refusing(ControlClient):
     """Has been connected once, and may not read after that."""
 
     tries = 0
@@ -165,13 +165,13 @@ class Refusing(Client):
         yield {"event": "live"}
 
 
-def test_who_may_not_read_any_more_is_told_so_and_not_at_the_first_refusal() -> None:
+def test_a_subscriber_that_may_not_read_any_more_is_notified_at_once_and_not_at_the_first_refusal() -> None:
     client = Refusing()
     events = event_stream.follow(client, lambda _: None, pause_s=0)
     assert next(events)["event"] == "live"
     with pytest.raises(PermissionRefused):
         next(events)
-    assert client.tries == 1 + event_stream.REFUSALS + 1
+    assert client.tries == 1 + event_stream.MAX_REFUSALS + 1
 
 
 def test_a_program_reads_events_by_the_client_module(telling: Telling) -> None:

@@ -52,7 +52,7 @@ def test_a_recorded_remedy_comes_after_the_warning_and_on_one_line(words, remedy
     assert_warned(capsys.readouterr().out)
 
 
-def test_who_offers_it_once_and_a_hint_warns_too(daemon: Daemon, monkeypatch, capsys) -> None:
+def test_the_who_command_offers_it_once_and_a_hint_warns_too(daemon: Daemon, monkeypatch, capsys) -> None:
     monkeypatch.setenv("COLUMNS", "50")
     said = f"wwn-0x5000c500aa/p1: stranded, node-1 is gone but may still write: {COMMAND}"
     daemon.replies = {"who": {**WHO, "disagreements": [said]}}
@@ -64,7 +64,7 @@ def test_who_offers_it_once_and_a_hint_warns_too(daemon: Daemon, monkeypatch, ca
 
 @given(st.lists(st.text(max_size=8) | st.just(COMMAND), max_size=5))
 def test_any_advice_keeps_its_commands_each_below_a_warning(parts: list[str]) -> None:
-    lines = advice.lines("; ".join(parts))
+    lines = advice.split_with_warnings("; ".join(parts))
     assert [advice.is_warning(lines[at - 1]) for at, x in enumerate(lines) if x == COMMAND] == [True] * parts.count(
         COMMAND
     )
@@ -112,11 +112,11 @@ def test_every_other_call_is_not_asked(daemon: Daemon, flags: str, terminal: str
 @pytest.mark.parametrize("name", ["it's", "a b;c", "'" * 200])
 def test_a_name_with_quotes_is_one_word_and_hangs_nothing(name: str) -> None:
     command = f"enforcer fence confirm {shlex.quote(name)} --boot-id {shlex.quote(name)}"
-    assert advice.lines(f"{command}; or wait")[1:] == [command, "or wait"]
+    assert advice.split_with_warnings(f"{command}; or wait")[1:] == [command, "or wait"]
     assert not advice.offers_confirm(f"enforcer fence confirm {name}")
 
 
-def test_who_goes_by_what_a_disagreement_is_about_and_not_by_its_words(daemon: Daemon, capsys) -> None:
+def test_the_who_command_goes_by_what_a_disagreement_is_about_and_not_by_its_message(daemon: Daemon, capsys) -> None:
     about = [
         {"message": "ONE", "luns": ["wwn-0x5000c500aa"], "boot_id": WHO["leases"][0]["holder"]["boot_id"]},
         {"message": "TWO", "luns": ["wwn-0x5000c500aa"]},
@@ -135,5 +135,5 @@ def test_who_goes_by_what_a_disagreement_is_about_and_not_by_its_words(daemon: D
 def test_a_hint_that_offers_only_the_taint_gets_the_warning() -> None:
     taint = "kubectl taint node node-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
     warning = "make sure that node-1 is off or cut off from the storage, and only then:"
-    assert advice.of_hint(f"look at node-1; or: {taint}") == ["hint: look at node-1", warning, f"hint: or: {taint}"]
-    assert advice.of_hint("kubectl get nodes") == ["hint: kubectl get nodes"]
+    assert advice.hint_lines(f"look at node-1; or: {taint}") == ["hint: look at node-1", warning, f"hint: or: {taint}"]
+    assert advice.hint_lines("kubectl get nodes") == ["hint: kubectl get nodes"]

@@ -14,9 +14,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from enforcer.cli.arguments import parser
 from enforcer.cli.viewer.fetch import fetch
-from enforcer.cli.viewer.now import Now
-from enforcer.cli.viewer.top_screen import Screen
-from enforcer.frontend.control_client import Client
+from enforcer.cli.viewer.now import TopSnapshot
+from enforcer.cli.viewer.top_screen import TopScreen
+from enforcer.frontend.control_client import ControlClient
 
 
 def metrics(socket, file):
@@ -25,7 +25,7 @@ def metrics(socket, file):
     return {(x.name, *x.labels.values()): x.value for family in families for x in family.samples}
 
 
-def test_metrics_tell_the_state_and_have_all_that_alerts_and_dashboard_ask_for(daemon, tmp_path):
+def test_metrics_report_the_state_and_have_all_that_alerts_and_dashboard_ask_for(daemon, tmp_path):
     daemon.replies = REPLIES | {"status": REPLIES["status"] | {"findings": []}}
     found = metrics(daemon.path, tmp_path / "e.prom")
     assert found["enforcer_cluster_leases", "stranded"] == found["enforcer_verdicts_total", "refuse"] == 1
@@ -40,7 +40,7 @@ def test_a_dead_daemon_is_a_figure(tmp_path):
     assert metrics(tmp_path / "nobody", tmp_path / "e.prom")["enforcer_up",] == 0
 
 
-def test_top_shows_the_dead_holder_who_waits_and_who_was_refused(daemon):
+def test_top_shows_the_dead_holder_and_the_waiting_and_refused_callers(daemon):
     daemon.replies = REPLIES
     now = answer("top", "--file", ONE, socket=daemon.path)
     assert now["nodes"] == {"node-1": True, "node-2": False}
@@ -88,7 +88,7 @@ def test_what_is_printed_fits_the_schema_and_so_does_what_the_released_version_p
 
 
 @pytest.mark.thorough
-def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_told(daemon, tmp_path, monkeypatch):
+def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_reported(daemon, tmp_path, monkeypatch):
     """In the place of ssh, a script runs the command here, with the log of node-2 and a clock that is wrong."""
     programs = {
         "ssh": f'[ "$1" = node-2 ] || {{ echo no route >&2; exit 255; }}; echo hello; PATH={tmp_path} /bin/sh -c "$2"',
@@ -112,7 +112,7 @@ def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_told(daemon, t
     ['{enforcer} 2>{said}; sed "s/Not read:/hint: unseen/" {said} >&2', "unset ENFORCER_UNREAD_AS_JSON; {enforcer}"],
     ids=["reworded", "older"],
 )
-def test_a_node_tells_what_it_could_not_read_of_its_log(daemon, tmp_path, monkeypatch, version):
+def test_a_node_reports_what_it_could_not_read_of_its_log(daemon, tmp_path, monkeypatch, version):
     (log := tmp_path / "log").write_text("damaged\n" + TWO.read_text())
     command = f'{sys.executable} -m enforcer.cli.main "$@" --file {log}'
     programs = {
@@ -124,11 +124,11 @@ def test_a_node_tells_what_it_could_not_read_of_its_log(daemon, tmp_path, monkey
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("ENFORCER_SSH", str(tmp_path / "ssh"))
     daemon.replies = {"who": {"node": "node-1", "nodes": [{"node": "node-2"}]}}
-    (fetched,) = fetch(Client(daemon.path), None, tmp_path)
-    assert fetched.trouble == "" and [str(log) in what for what in fetched.unread] == [True]
+    (fetched,) = fetch(ControlClient(daemon.path), None, tmp_path)
+    assert fetched.error == "" and [str(log) in what for what in fetched.unread] == [True]
 
 
 def test_top_folds_a_waiting_caller_so_that_its_step_fits_80_columns():
     caller = f"19.0 s  mount[4711]  mount /dev/disk/by-id/{DB}, waits for the marks of sdb"
-    lines = Screen().lines(Now("node-1", "", waiting=[caller]), 80, 24)
+    lines = TopScreen().lines(TopSnapshot("node-1", "", waiting=[caller]), 80, 24)
     assert "waits for the marks of sdb" in " ".join(each.text.strip() for each in lines)

@@ -39,7 +39,7 @@ def test_without_a_place_the_policy_is_the_one_that_the_settings_name(policy, tm
     assert "policy_dirs is ignored" in capsys.readouterr().err
 
 
-def test_a_place_without_a_policy_file_is_not_one_without_mistakes(
+def test_a_place_without_a_policy_file_is_not_one_without_errors(
     policy: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     empty, others, none = tmp_path / "empty", tmp_path / "others", tmp_path / "none"
@@ -79,7 +79,7 @@ def test_policy_check_notes_programs_that_this_node_would_not_run(
     assert f"note: {policy}/60-tell.toml:1: rule x: {tell} can be changed by users other than root" in printed(capsys)
 
 
-def test_policy_test_tells_what_came_out_otherwise(
+def test_policy_test_reports_what_came_out_otherwise(
     policy: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cases = tmp_path / "cases.toml"
@@ -111,6 +111,6 @@ def test_check_says_that_on_deadline_has_no_effect(tmp_path: Path, capsys: pytes
     file.write_text('[defaults]\non_deadline = "refuse"\n')
     assert main(["policy", "check", "--strict", str(file)]) == 0
     assert f"note: {file}:2: on_deadline has no effect" in capsys.readouterr().out
-    file.write_text(generate.text([], []))
+    file.write_text(generate.policy_text([], []))
     assert main(["policy", "check", str(file)]) == 0
     assert "on_deadline" not in capsys.readouterr().out

@@ -12,8 +12,8 @@ from lab_day import REPLIES, answer, enforcer, log_of, records
 
 from enforcer import __version__
 from enforcer.cli.commands import report
-from enforcer.cli.commands.report import _toml
-from enforcer.cli.redaction import Redaction
+from enforcer.cli.commands.report import _read_toml
+from enforcer.cli.redaction import Redactor
 from enforcer.util.redact import LEFT_OUT
 
 SETTINGS = """
@@ -48,7 +48,7 @@ def site(tmp_path):
 
 @pytest.fixture
 def quick(monkeypatch):
-    monkeypatch.setattr(report, "_said", lambda command: (0, "fine"))
+    monkeypatch.setattr(report, "_run_command", lambda command: (0, "fine"))
 
 
 def parts_of(file):
@@ -86,15 +86,15 @@ def test_broken_settings_and_no_daemon_still_give_a_report(site, tmp_path, monke
 
 def test_the_secrets_of_a_broken_file_are_left_out_too(site, tmp_path, monkeypatch):
     site.write_text(site.read_text() + "[store\n")
-    monkeypatch.setattr(report, "_said", lambda command: (0, 'S3CRET "fence" ä\n/opt/store -p S3CRET-argument'))
+    monkeypatch.setattr(report, "_run_command", lambda command: (0, 'S3CRET "fence" ä\n/opt/store -p S3CRET-argument'))
     enforcer("report", "--config", site, "--output", tmp_path / "r.txt")
     assert parts_of(tmp_path / "r.txt")["journal"].strip() == f"{LEFT_OUT}\n/opt/store {LEFT_OUT}"
 
 
 def test_a_part_that_hangs_or_is_not_installed_says_so(monkeypatch):
-    assert report._said(["/nonexistent"]) == (None, "/nonexistent: No such file or directory")
-    monkeypatch.setattr(report, "WITHIN_S", 0.01)
-    assert report._said(["sleep", "2"]) == (None, "it has not ended within 0.01 s, and may still run")
+    assert report._run_command(["/nonexistent"]) == (None, "/nonexistent: No such file or directory")
+    monkeypatch.setattr(report, "PART_TIMEOUT_S", 0.01)
+    assert report._run_command(["sleep", "2"]) == (None, "it has not ended within 0.01 s, and may still run")
 
 
 def test_no_file_is_overwritten_and_no_link_is_followed(site, quick, tmp_path):
@@ -109,7 +109,7 @@ def test_ctrl_c_leaves_no_file(site, tmp_path, monkeypatch):
     def interrupted(command):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(report, "_said", interrupted)
+    monkeypatch.setattr(report, "_run_command", interrupted)
     assert enforcer("report", "--config", site, "--output", tmp_path / "r.txt").code == 130
     assert not (tmp_path / "r.txt").exists()
 
@@ -117,7 +117,7 @@ def test_ctrl_c_leaves_no_file(site, tmp_path, monkeypatch):
 def test_the_password_of_the_store_is_left_out_and_escapes_stay_text(tmp_path, monkeypatch):
     (tmp_path / "pw").write_text("S3CRET\n")
     (tmp_path / "e.toml").write_text(f'[store]\npassword_file = "{tmp_path}/pw"\n')
-    monkeypatch.setattr(report, "_said", lambda command: (0, "login as root with S3CRET\x1b[2J"))
+    monkeypatch.setattr(report, "_run_command", lambda command: (0, "login as root with S3CRET\x1b[2J"))
     enforcer("report", "--config", tmp_path / "e.toml", "--output", tmp_path / "r.txt")
     assert parts_of(tmp_path / "r.txt")["journal"].strip() == f"login as root with {LEFT_OUT}\\x1b[2J"
 
@@ -141,12 +141,12 @@ def test_the_password_of_the_store_is_left_out_and_escapes_stay_text(tmp_path, m
     ],
 )
 def test_the_form_of_a_secret_is_enough(text):
-    assert "S3CRET" not in Redaction([]).output(text) and LEFT_OUT in Redaction([]).output(text)
+    assert "S3CRET" not in Redactor([]).redact(text) and LEFT_OUT in Redactor([]).redact(text)
 
 
 @pytest.mark.parametrize("text", ["held under token 25", '{"token": 25}', "password_file names /etc/pw", "//a/b@c"])
 def test_ordinary_text_stays(text):
-    assert Redaction([]).output(text) == text
+    assert Redactor([]).redact(text) == text
 
 
 @pytest.mark.parametrize(
@@ -159,17 +159,17 @@ def test_ordinary_text_stays(text):
     ],
 )
 def test_a_secret_goes_however_the_file_spells_it(document, text):
-    assert "S3CRET" not in Redaction([document]).output(text)
+    assert "S3CRET" not in Redactor([document]).redact(text)
 
 
 def test_a_command_over_several_lines_of_a_broken_file_is_learnt(tmp_path):
     (tmp_path / "a.toml").write_text('[store\ncommand = [\n  "/opt/store", # ours\n  "S3]CRET",\n]\n')
-    assert "CRET" not in Redaction(_toml(tmp_path / "a.toml")).output("/opt/store S3]CRET failed")
+    assert "CRET" not in Redactor(_read_toml(tmp_path / "a.toml")).redact("/opt/store S3]CRET failed")
 
 
 @given(st.text(st.characters(codec="utf-8", exclude_characters="\n"), max_size=20), st.integers(0, 40))
 def test_no_argument_of_a_command_shows_however_it_is_quoted_or_cut(word, cut):
     command = ["/opt/store", f"{word}S3CRET", "S3CRET"]
-    redaction = Redaction([{"store": {"command": command}}])
+    redaction = Redactor([{"store": {"command": command}}])
     for text in (shlex.join(command), " ".join(command), shlex.join(command)[: 11 + cut] + "…"):
-        assert "S3" not in redaction.output(f"{text} failed") + redaction.output(json.dumps({"why": text}))
+        assert "S3" not in redaction.redact(f"{text} failed") + redaction.redact(json.dumps({"why": text}))

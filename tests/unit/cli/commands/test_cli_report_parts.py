@@ -68,7 +68,7 @@ def test_a_sentence_without_such_a_place_stays(sentence):
         {"errors": [{"file": "/etc/e.toml", "line": 3, "message": "S3CRET", "remedy": "S3CRET"}]},
     ],
 )
-def test_json_loses_arguments_logins_and_mistakes(told):
+def test_json_loses_arguments_logins_and_errors(told):
     assert json.loads(left := publishable("records", json.dumps(told))).keys() == told.keys() and "S3CRET" not in left
 
 
@@ -80,11 +80,11 @@ def test_the_journal_keeps_only_lines_of_our_programs_and_of_systemd():
 
 
 @pytest.mark.thorough
-def test_a_mistake_in_the_policy_is_reported_by_its_line_alone(tmp_path, monkeypatch):
+def test_an_error_in_the_policy_is_reported_by_its_line_alone(tmp_path, monkeypatch):
     (tmp_path / "10-a.toml").write_text('[[rule]]\nid = "a"\non = ["mount"]\nmode = """x\nS3CRET"""\n')
     (tmp_path / "e.conf").write_text(f'[paths]\npolicy_dirs = ["{tmp_path}"]\n')
-    said = report._said
-    monkeypatch.setattr(report, "_said", lambda command: said(command) if "show" in command else (0, ""))
+    said = report._run_command
+    monkeypatch.setattr(report, "_run_command", lambda command: said(command) if "show" in command else (0, ""))
     enforcer("report", "--config", tmp_path / "e.conf", "--output", tmp_path / "r.txt")
     written = (tmp_path / "r.txt").read_text()
     assert "10-a.toml:4: [left out]" in written and "S3CRET" not in written

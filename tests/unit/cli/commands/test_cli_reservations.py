@@ -72,7 +72,7 @@ def test_a_partition_is_not_tried(daemon, enforcer):
 
 
 @pytest.mark.parametrize("name", [(), ("sdzz1",)])
-def test_who_shows_the_keys_by_node(daemon, enforcer, name):
+def test_the_who_command_shows_the_keys_by_node(daemon, enforcer, name):
     daemon.replies |= {"reservations": {"reservations": RESERVED}, "layers": {"layers": [{"dev": "250:17"}]}}
     rows = [" ".join(line.split()) for line in enforcer("who", *name)[1].splitlines()]
     assert {"wwn-a WERO node-1 0x4d45 writer, holds", "wwn-a WERO foreign 0x1234 registered"} <= set(rows)
@@ -81,7 +81,7 @@ def test_who_shows_the_keys_by_node(daemon, enforcer, name):
     assert told["reservations"] == RESERVED
 
 
-def test_who_works_with_a_daemon_that_knows_no_keys(daemon, enforcer):
+def test_the_who_command_works_with_a_daemon_that_knows_no_keys(daemon, enforcer):
     daemon.replies["who"] = {"devices": DEVICES}
     code, said = enforcer("who")
     assert code == 0 and "sdzz" in said and len(daemon.requests) == 1
@@ -113,7 +113,7 @@ def test_status_gives_2_only_for_a_node_that_is_off(daemon, fence, reply, code):
     assert fence(action="status", plug="node-1") == code
 
 
-def test_no_other_action_evicts_and_each_mistake_gives_1(daemon, fence):
+def test_no_other_action_evicts_and_each_error_gives_1(daemon, fence):
     assert [fence(action="on", plug="node-1"), fence(action="validate-all"), fence(action="monitor")] == [0] * 3
     assert [fence(action="reboot", plug="node-1"), fence(action="off"), fence(action="status", plg="a")] == [1] * 3
     assert daemon.requests == [{"schema": 1, "verb": "evict-status"}]

@@ -10,14 +10,13 @@ from lab_machine import A, three_luns
 
 from enforcer.cli.commands import uses
 from enforcer.model.disks.resource import DevNum
-from enforcer.umount.users.answer import Answer, MountPoint, OwnerUse
-from enforcer.umount.users.kernel_uses import KernelUse, Kind
-from enforcer.umount.users.managers import Manager, Need
+from enforcer.umount.users.answer import MountPoint, OwnerUse, UseReport
+from enforcer.umount.users.kernel_uses import KernelUse, KernelUseKind
+from enforcer.umount.users.managers import ConfiguredNeed, ManagerKind
 from enforcer.umount.users.namespaces import read_all
-from enforcer.umount.users.owners import Kind as OwnerKind
-from enforcer.umount.users.owners import Owner
-from enforcer.umount.users.processes import Process
-from enforcer.umount.users.subject import Mounts, Subject
+from enforcer.umount.users.owners import Owner, OwnerKind
+from enforcer.umount.users.processes import ProcessUse
+from enforcer.umount.users.subject import NamespaceMounts, UseSubject
 from enforcer.util.errors import EnforcerError
 from tools.rig.machine import Machine
 
@@ -28,33 +27,35 @@ MANUAL = Path(__file__).parents[4] / "docs/umount.md"
 @pytest.mark.parametrize(("name", "dev"), [(A, "8:0"), (f"{A}/p1", "8:1"), ("PARTUUID=1234-01", "8:1")])
 def test_a_device_is_found_by_the_names_of_its_lun(tmp_path: Path, name: str, dev: str) -> None:
     machine = three_luns(Machine(tmp_path / "root"))
-    found = uses.subject(name, Mounts(read_all(Path("/proc"), ())), machine.root)
-    assert found == Subject(frozenset(), frozenset({DevNum.parse(dev)}))
+    found = uses.resolve_subject(name, NamespaceMounts(read_all(Path("/proc"), ())), machine.root)
+    assert found == UseSubject(frozenset(), frozenset({DevNum.parse(dev)}))
 
 
 def test_a_name_that_nothing_has_is_an_error_with_a_remedy(tmp_path: Path) -> None:
     machine = three_luns(Machine(tmp_path / "root"))
     with pytest.raises(EnforcerError, match="there is no block device") as error:
-        uses.subject(A[:-1] + "b", Mounts(read_all(Path("/proc"), ())), machine.root)
+        uses.resolve_subject(A[:-1] + "b", NamespaceMounts(read_all(Path("/proc"), ())), machine.root)
     assert "lsblk" in error.value.hint
 
 
 def test_a_path_that_is_too_long_is_an_error() -> None:
     with pytest.raises(EnforcerError, match="File name too long"):
-        uses.subject("/" + "x" * 5000, Mounts(read_all(Path("/proc"), ())), Path("/"))
+        uses.resolve_subject("/" + "x" * 5000, NamespaceMounts(read_all(Path("/proc"), ())), Path("/"))
 
 
 def test_the_manual_shows_what_is_printed() -> None:
-    postgres = [Process(pid, reading=1) for pid in range(11)] + [Process(pid, reading=3, writing=1) for pid in range(3)]
-    answer = Answer(
-        Subject(frozenset({DB})),
+    postgres = [ProcessUse(pid, reading=1) for pid in range(11)] + [
+        ProcessUse(pid, reading=3, writing=1) for pid in range(3)
+    ]
+    answer = UseReport(
+        UseSubject(frozenset({DB})),
         mounts=[MountPoint("/srv/db", "ext4", "/dev/mapper/vg-db", DB)],
         below=[MountPoint("/srv/db/wal", "xfs", "/dev/mapper/vg-wal", WAL)],
         owners=[
             OwnerUse(Owner(OwnerKind.UNIT, "postgresql@16-main.service"), tuple(postgres)),
-            OwnerUse(Owner(OwnerKind.SESSION, "3", 1000), (Process(1, directory=True),)),
+            OwnerUse(Owner(OwnerKind.SESSION, "3", 1000), (ProcessUse(1, directory=True),)),
         ],
-        kernel=[KernelUse(Kind.LOOP, "loop0", "/srv/db/images/disk.img")],
-        needs=[Need(Manager.SYSTEMD, "backup.service"), Need(Manager.PACEMAKER, "fs_db")],
+        kernel=[KernelUse(KernelUseKind.LOOP, "loop0", "/srv/db/images/disk.img")],
+        needs=[ConfiguredNeed(ManagerKind.SYSTEMD, "backup.service"), ConfiguredNeed(ManagerKind.PACEMAKER, "fs_db")],
     )
     assert "\n".join(uses.as_text(answer)) in MANUAL.read_text()

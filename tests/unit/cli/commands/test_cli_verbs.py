@@ -19,7 +19,7 @@ from enforcer.cli.main import main, parser
 from enforcer.util.errors import Exit
 
 
-def test_who_status_and_fence_ask_the_daemon(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_commands_who_status_and_fence_ask_the_daemon(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": WHO, "status": STATUS, "fence-confirm": {"resources": ["wwn-0x5000c500aa/p1"]}}
     here = ["--socket", str(daemon.path)]
     assert main(["who", *here]) == 0
@@ -87,7 +87,7 @@ def test_fence_run_says_what_is_free_now_and_that_the_node_is_left_off(
 
 
 @pytest.mark.parametrize("name", ["/dev/sdb1", "sdb1", "vg:data", "wwn-0x5000c500aa", "wwn-0x5000c500aa/p1", "8:17"])
-def test_who_finds_a_device_by_any_of_its_names(daemon: Daemon, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_who_command_finds_a_device_by_any_name(daemon: Daemon, name: str, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": WHO}
     assert main(["who", name, "--json", "--socket", str(daemon.path)]) == 0
     found = json.loads(printed(capsys))
@@ -156,7 +156,7 @@ def test_no_daemon_is_one_sentence_one_hint_and_exit_7(tmp_path: Path, capsys: p
     )
 
 
-def test_a_refusal_of_the_daemon_keeps_its_words_and_its_exit_code(
+def test_a_refusal_of_the_daemon_keeps_its_message_and_its_exit_code(
     daemon: Daemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
     daemon.replies = {"status": {"ok": False, "error": "no\x1b[2J", "hint": "do\nthis", "exit": 4}}

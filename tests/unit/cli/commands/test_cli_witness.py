@@ -35,7 +35,7 @@ def interpreter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path.write_text(f"#!/bin/sh\ncat <<'E'\n{lines}\nE\n")
     path.chmod(0o755)
     monkeypatch.setattr(witness, "PYTHON", path)
-    monkeypatch.setattr(witness, "WRITTEN_S", 0)
+    monkeypatch.setattr(witness, "RECORD_DELAY_S", 0)
     return path
 
 
@@ -65,7 +65,7 @@ def test_a_comparison_follows_the_watch_or_takes_what_was_seen(
     assert capsys.readouterr().out.endswith(": cannot tell whether they agree\n")
 
 
-def test_each_failure_is_said_with_its_exit_code(
+def test_each_failure_is_reported_with_its_exit_code(
     interpreter: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["witness", "--seen", str(tmp_path)]) == 2
@@ -83,15 +83,15 @@ def test_each_failure_is_said_with_its_exit_code(
 
 
 def test_the_package_carries_the_witness_and_a_checkout_has_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    checkout = witness.programs()
+    checkout = witness.witness_dir()
     assert checkout.parts[-2:] == ("shipped", "witness")
     package = tmp_path / "enforcer"
     package.mkdir()
     monkeypatch.setattr("enforcer.__file__", str(package / "__init__.py"))
     with pytest.raises(PrerequisiteMissing):
-        witness.programs()
+        witness.witness_dir()
     shutil.copytree(checkout, package / "witness")  # as pyproject.toml has the wheel do
-    assert witness.programs() == package / "witness"
+    assert witness.witness_dir() == package / "witness"
 
 
 @pytest.mark.parametrize(
@@ -109,8 +109,8 @@ def test_the_package_carries_the_witness_and_a_checkout_has_it(tmp_path: Path, m
         ({}, ""),
     ],
 )
-def test_a_call_in_words(line: dict[str, object], words: str) -> None:
-    assert witness_table.what(line) == words
+def test_a_call_is_formatted_as_text(line: dict[str, object], words: str) -> None:
+    assert witness_table.describe_call(line) == words
 
 
 @settings(max_examples=15, deadline=None)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.cli.doctor import node_checks, selinux_check
-from enforcer.frontend.control_client import Client
+from enforcer.frontend.control_client import ControlClient
 from enforcer.linux import selinux
 
 KERNEL = "system_u:system_r:kernel_t:s0\0"
@@ -40,7 +40,7 @@ def test_doctor_names_selinux_only_where_a_policy_is_loaded(fs: Path, tmp_path: 
     )
 
     def said() -> list[tuple[bool, str]]:
-        checks = node_checks.check(file, Client(tmp_path / "none"))
+        checks = node_checks.check(file, ControlClient(tmp_path / "none"))
         return [(each.ok, each.sentence) for each in checks if "SELinux" in each.name]
 
     assert said() == []
@@ -53,7 +53,7 @@ def test_doctor_names_selinux_only_where_a_policy_is_loaded(fs: Path, tmp_path: 
 @pytest.mark.parametrize(("mls", "context"), [("1", LIB), ("0", "system_u:object_r:lib_t")])
 def test_a_context_has_a_level_only_if_the_policy_has_levels(fs: Path, mls: str, context: str) -> None:
     load(fs, mls=mls)
-    policy = selinux.loaded()
+    policy = selinux.loaded_policy()
     assert policy is not None and policy.file_context("lib_t") == context
 
 

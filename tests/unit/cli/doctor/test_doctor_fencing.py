@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from enforcer.cli.doctor.node_checks import storage_fencing
+from enforcer.cli.doctor.node_checks import check_storage_fencing
 from enforcer.util.errors import EnforcerError
 
 
@@ -23,8 +23,8 @@ def configured(agents, *levels):
         (configured("scsi ipmilan", "scsi", "ipmilan"), "fence_scsi"),
     ],
 )
-def test_an_agent_with_keys_of_its_own_gets_a_warning_with_the_way_out(configuration, agent):
-    (check,) = storage_fencing(configuration)
+def test_an_agent_with_keys_of_its_own_gets_a_warning_with_the_remedy(configuration, agent):
+    (check,) = check_storage_fencing(configuration)
     assert check.ok and agent in check.sentence and "fence_enforcer" in check.remedy
 
 
@@ -36,4 +36,4 @@ def stopped():
     "configuration", [configured("enforcer"), configured("scsi ipmilan", "scsi,ipmilan"), bytes, stopped]
 )
 def test_any_other_cluster_gets_none(configuration):
-    assert storage_fencing(configuration) == []
+    assert check_storage_fencing(configuration) == []

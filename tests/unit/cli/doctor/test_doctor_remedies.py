@@ -9,6 +9,6 @@ from enforcer.util.errors import Hint
 
 
 def test_only_the_findings_that_name_doctor_get_another_remedy() -> None:
-    shown = doctor._beside([], [finding(code) for code in CODES])
+    shown = doctor._findings_not_in_table([], [finding(code) for code in CODES])
     changed = {each.code for each in shown if each.remedy != CODES[each.code].remedy}
     assert changed == {code for code, known in CODES.items() if known.remedy == Hint.DOCTOR}

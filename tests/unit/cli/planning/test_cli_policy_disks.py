@@ -53,11 +53,11 @@ def rules(tmp_path: Path) -> Path:
 @pytest.fixture
 def enforcer(machine: Machine, rules: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Enforcer:
     """``enforcer policy ...`` on that machine, with a daemon if there is one in the test."""
-    monkeypatch.setattr(this_node, "look", lambda socket: look(socket, machine.root))
+    monkeypatch.setattr(this_node, "scan", lambda socket: look(socket, machine.root))
     return lambda *words: main(["--socket", str(tmp_path / "control.sock"), "policy", *words])
 
 
-look = this_node.look  # the real one, before a fixture takes its place
+look = this_node.scan  # the real one, before a fixture takes its place
 
 
 def write(rules: Path, *masks: str, name: str = "10-a", more: str = "") -> None:
@@ -95,7 +95,7 @@ def test_a_lun_that_another_node_has_published_is_one_that_a_rule_may_name(
     assert found == ['rule a: "0x6888*" fits no device of this node, and none that other nodes have published']
 
 
-def test_without_a_daemon_its_notes_tell_what_other_nodes_saw(
+def test_without_a_daemon_its_notes_show_what_other_nodes_saw(
     enforcer: Enforcer, rules: Path, machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     write(rules, "0x6999*")
@@ -129,29 +129,29 @@ def test_a_rule_that_fits_the_systems_own_disks_says_that_they_are_not_guarded(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     devices = tuple(
-        replace(each, system="holds /") if each.name.startswith("sda") else each for each in machine.ids().all()
+        replace(each, system="holds /") if each.name.startswith("sda") else each for each in machine.ids().resolve_all()
     )
-    monkeypatch.setattr(this_node, "look", lambda _socket: this_node.ThisNode(devices, None))
+    monkeypatch.setattr(this_node, "scan", lambda _socket: this_node.NodeSnapshot(devices, None))
     write(rules, "wwn-*")
     assert enforcer("check", "--strict", str(rules)) == 0
     assert "rule a: fits sda, sda1 too, which the system itself needs: never guarded" in printed(capsys)
 
 
 @pytest.mark.usefixtures("any_owner")
-def test_a_machine_with_no_disk_but_its_own_says_once_that_it_cannot_tell(
+def test_a_machine_with_no_disk_but_its_own_says_once_that_it_cannot_decide(
     enforcer: Enforcer, rules: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Where policies are written, and tested before they are rolled out."""
-    laptop = system_disk(Machine(tmp_path / "laptop")).ids().all()
+    laptop = system_disk(Machine(tmp_path / "laptop")).ids().resolve_all()
     own = tuple(replace(device, system="holds /") for device in laptop)
-    monkeypatch.setattr(this_node, "look", lambda _socket: this_node.ThisNode(own, None))
+    monkeypatch.setattr(this_node, "scan", lambda _socket: this_node.NodeSnapshot(own, None))
     write(rules, "wwn-0x5000c6*", "wwn-0x5000c7*", "vg:data")
     assert enforcer("check", "--strict", str(rules)) == 0
     text = printed(capsys)
     assert text.count("note: ") == 1 and "this machine has only system disks" in text and "0 warnings" in text
 
 
-def test_an_exception_for_a_volume_that_lies_on_a_named_lun_is_told_to_be_dead(
+def test_an_exception_for_a_volume_that_lies_on_a_named_lun_is_reported_as_dead(
     enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     write(rules, "wwn-0x5000c500*")
@@ -271,7 +271,7 @@ def test_which_says_if_the_daemon_runs_another_policy_and_what_sharing_would_cha
     assert asked(enforcer, capsys, rules, "mpatha")["daemon"] == ""
 
 
-def test_which_believes_the_daemon_about_who_sees_a_disk(
+def test_the_which_command_trusts_the_daemon_about_the_nodes_that_see_a_disk(
     enforcer: Enforcer, rules: Path, daemon: Daemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Other nodes may know it by a name that only the daemon has compared."""
@@ -283,7 +283,7 @@ def test_which_believes_the_daemon_about_who_sees_a_disk(
     assert asked(enforcer, capsys, rules, "mpatha")["seen_by"] == ["node-2"]
 
 
-def test_which_and_show_tell_the_transport(enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_which_and_show_list_the_transport(enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (rules / "10-a.toml").write_text(f'[[rule]]\nid = "a"\n{USES}match = {{ transport = ["fc"] }}\n')
     enforcer("which", "--dir", str(rules), "--json", "mpatha")
     told = json.loads(printed(capsys))

@@ -9,18 +9,18 @@ from dataclasses import replace
 import pytest
 from lab_day import BOTH, DAY, DB, FORGOTTEN, REPLIES, answer, enforcer, log_of, records
 
-from enforcer.audit.history.replay import JudgedLine, Replaying
+from enforcer.audit.history.replay import JudgedLine, Replayer
 from enforcer.audit.read.decoding import decoder
-from enforcer.cli.planning.survey import Survey
-from enforcer.cli.planning.this_node import look
-from enforcer.cli.views.node_down import fates
+from enforcer.cli.planning.survey import DiskSurvey
+from enforcer.cli.planning.this_node import scan
+from enforcer.cli.views.node_down import forecast_leases
 from enforcer.model.disks.resource import ResourceId
 from enforcer.policy import parse
 from enforcer.policy.editing import generate
-from enforcer.policy.engine import Facts, guards
-from enforcer.policy.match import Answer, match_device
+from enforcer.policy.engine import PolicyFacts, decide_guard
+from enforcer.policy.match import MatchResult, match_device
 from enforcer.policy.words import spelling
-from enforcer.settings import FenceAgent, Fencing
+from enforcer.settings import FenceAgent, FencingSettings
 from tools.rig.machine import Machine, lv_uuid, naa, page83
 
 POLICY = (DAY / "10-site.toml").read_text()
@@ -36,7 +36,7 @@ def changes(tmp_path, policy):
 
 
 def test_the_same_policy_decides_as_the_daemon_did_and_changes_nothing(tmp_path):
-    replaying, judged = Replaying(parse.parse(POLICY)), [each for each in records() if "judged" in each]
+    replaying, judged = Replayer(parse.parse(POLICY)), [each for each in records() if "judged" in each]
     assert len(judged) == answer("policy", "replay", DAY, *BOTH)["judged"] > 10
     for line in (decoder(JudgedLine)(json.dumps(each).encode())[0] for each in judged):
         now = replaying.decision(line, line.judged)
@@ -97,12 +97,12 @@ def test_a_generated_policy_watches_every_disk_but_the_systems_and_refuses_nothi
     made.mountinfo("22 1 8:0 / / rw - ext4 /dev/sda rw\n23 22 253:1 / /srv/a\\012[[rule]] rw - xfs /dev/dm-1 rw\n")
     (tmp_path / "etc").mkdir(exist_ok=True)
     (tmp_path / "etc/fstab").write_text("/dev/mapper/mpatha /srv/web xfs\r\n#/dev/sdd /old xfs\nLABEL=away /away xfs\n")
-    node = look(tmp_path / "nobody", tmp_path)
+    node = scan(tmp_path / "nobody", tmp_path)
     node = replace(node, devices=tuple(replace(x, system="holds /" * (x.name == "sda")) for x in node.devices))
-    survey = Survey(node, lambda: CIB)
-    policy = parse.parse(text := generate.text(survey.groups, survey.left_out))
+    survey = DiskSurvey(node, lambda: CIB)
+    policy = parse.parse(text := generate.policy_text(survey.groups, survey.left_out))
     assert [rule.id for rule in policy.rules] == ["srv-web", "vg-vg_db", "vg-vg_mail"]
-    entries = {device.name: guards(policy, device, Facts(frozenset({"node-2"}))) for device in node.devices}
+    entries = {device.name: decide_guard(policy, device, PolicyFacts(frozenset({"node-2"}))) for device in node.devices}
     assert not entries.pop("sda").guarded and all(each.audit and each.rule for each in entries.values())
     for comment in ("in fstab for /srv/web", "multipath map mpatha", "mounted on /srv/a", "No rule: LABEL=away"):
         assert f"# {comment}" in text
@@ -128,19 +128,19 @@ def test_a_generated_policy_takes_fstab_as_mount_does(tmp_path, line, said):
     made.mountinfo("")
     (tmp_path / "etc").mkdir(exist_ok=True)
     (tmp_path / "etc/fstab").write_text(line)
-    survey = Survey(look(tmp_path / "nobody", tmp_path), bytes)
-    text = generate.text(survey.groups, survey.left_out)
+    survey = DiskSurvey(scan(tmp_path / "nobody", tmp_path), bytes)
+    text = generate.policy_text(survey.groups, survey.left_out)
     assert said in text and ("fstab" in text) == bool(said)
 
 
 @pytest.mark.parametrize(("lun", "other"), [("scsi-a*", "scsi-ab"), ("scsi-[a]", "scsi-a"), ("scsi-a[?", "scsi-a[b")])
 def test_a_generated_rule_fits_its_own_disk_alone_whatever_its_name_holds(tmp_path, lun, other):
     Machine(tmp_path).scsi("sdb", "8:16", wire="rport-1:0-1", vpd83=page83(naa("5000c50015ea71ab")))
-    node = look(tmp_path / "nobody", tmp_path)
+    node = scan(tmp_path / "nobody", tmp_path)
     disks = [replace(node.devices[0], resources=(ResourceId(name),), aliases=(name,)) for name in (lun, other)]
-    survey = Survey(replace(node, devices=tuple(disks[:1])), bytes)
-    (rule,) = parse.parse(generate.text(survey.groups, survey.left_out)).rules
-    assert [match_device(rule, disk) for disk in disks] == [Answer.YES, Answer.NO]
+    survey = DiskSurvey(replace(node, devices=tuple(disks[:1])), bytes)
+    (rule,) = parse.parse(generate.policy_text(survey.groups, survey.left_out)).rules
+    assert [match_device(rule, disk) for disk in disks] == [MatchResult.YES, MatchResult.NO]
 
 
 def test_simulate_says_what_the_recorded_day_then_needed(daemon):
@@ -162,11 +162,13 @@ def test_simulate_says_what_the_recorded_day_then_needed(daemon):
 )
 def test_simulate_goes_by_the_guarantee_and_the_fence_agents(guarantee, on_demand, outcome):
     who = {**REPLIES["who"], "leases": [{**each, "guarantee": guarantee} for each in REPLIES["who"]["leases"]]}
-    (fate,) = fates(["node-1"], who, REPLIES["status"], Fencing(on_demand, {"node-1": FenceAgent("/sbin/fence_x")}))
+    (fate,) = forecast_leases(
+        ["node-1"], who, REPLIES["status"], FencingSettings(on_demand, {"node-1": FenceAgent("/sbin/fence_x")})
+    )
     assert (fate.outcome, fate.takers) == (outcome, [])
 
 
 def test_simulate_offers_the_taint_with_kubernetes():
-    (fate,) = fates(["node-1"], REPLIES["who"], {"store": {"kind": "kubernetes"}}, Fencing())
+    (fate,) = forecast_leases(["node-1"], REPLIES["who"], {"store": {"kind": "kubernetes"}}, FencingSettings())
     assert fate.outcome == "stranded" and "seen that it is off" in fate.how
     assert fate.command.startswith("kubectl taint node node-1 node.kubernetes.io/out-of-service=")

@@ -15,7 +15,7 @@ from test_written_by_all import ASM, SBD, Node, rule
 
 from enforcer.cli import arguments
 from enforcer.cli.planning import programs
-from enforcer.cli.planning.first_setup.other_nodes import OtherNodes
+from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.cli.planning.objections import objections
 from enforcer.cli.setup import etcd_checks, protection
 from enforcer.frontend.output import Output
@@ -23,10 +23,10 @@ from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Holder, Lease, NodeRecord
-from enforcer.model.node_state import Guard, LunGuard, NodeState
+from enforcer.model.node_state import GuardLevel, LunGuard, NodeState
 from enforcer.policy.editing import generate
 from enforcer.policy.editing.generated import PolicyFile
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.settings import ViewKind
 from enforcer.storage.usage import scan
 from enforcer.util.errors import EnforcerError
@@ -41,9 +41,9 @@ SANLOCK = bytes.fromhex("10202112")
 POWER = '<primitive id="power" class="stonith" type="fence_ipmilan"/>'
 
 
-def peer(name="node-2", guard=Guard.ENFORCE, *, live=True):
+def peer(name="node-2", guard=GuardLevel.ENFORCE, *, live=True):
     state = node_state.write(NodeState("boot", guards=dict.fromkeys((A, C, D), LunGuard(guard))), (A, C, D))
-    told = disk_facts.Published(frozenset((A, C, D)), state=state)
+    told = disk_facts.PublishedFacts(frozenset((A, C, D)), state=state)
     return NodeRecord(Holder(name, "boot", "s"), "", tuple(told.entries()), live)
 
 
@@ -61,13 +61,17 @@ class Fresh(Node):
         self.peers, self.leases = [], []
 
     def plan(self, *words, is_first=True):
-        others = OtherNodes("node-1", self.peers, self.leases)
+        others = PeerRecords("node-1", self.peers, self.leases)
         options = PARSER.parse_args(["setup", *words])
         return protection.plan(options, self.root, self.settings, others, is_first=is_first)
 
     def exempt(self, *words):
         policy = self.plan(*words).policy
-        return {x.name for x in self.look().devices if not guards(policy, x, Facts(frozenset({"node-2"}))).guarded}
+        return {
+            x.name
+            for x in self.look().devices
+            if not decide_guard(policy, x, PolicyFacts(frozenset({"node-2"}))).guarded
+        }
 
     def stop(self, *words):
         with pytest.raises(EnforcerError, match="this node is unprotected") as caught:
@@ -107,11 +111,11 @@ def test_it_writes_only_the_default_that_leases(node):
 @pytest.mark.parametrize(
     ("peers", "default"),
     [
-        ([peer(guard=Guard.AUDIT)], "audit"),
-        ([peer(guard=Guard.AUDIT), peer("node-3", live=False)], "audit"),
-        ([peer(guard=Guard.AUDIT), peer("node-3")], "lease"),
-        ([peer(guard=Guard.AUDIT, live=False)], "lease"),
-        ([peer(guard=Guard.OFF)], "lease"),  # it enforces, and has claimed all its disks
+        ([peer(guard=GuardLevel.AUDIT)], "audit"),
+        ([peer(guard=GuardLevel.AUDIT), peer("node-3", live=False)], "audit"),
+        ([peer(guard=GuardLevel.AUDIT), peer("node-3")], "lease"),
+        ([peer(guard=GuardLevel.AUDIT, live=False)], "lease"),
+        ([peer(guard=GuardLevel.OFF)], "lease"),  # it enforces, and has claimed all its disks
     ],
 )
 def test_it_joins_a_trial_only_if_all_live_nodes_record(node, peers, default):
@@ -119,13 +123,13 @@ def test_it_joins_a_trial_only_if_all_live_nodes_record(node, peers, default):
     assert node.plan().policy.defaults.multi_attached == default
 
 
-def test_it_tells_of_a_trial_that_a_kept_policy_would_not_join(node):
+def test_it_reports_a_trial_that_a_kept_policy_would_not_join(node):
     node.policy(rule("san", "audit", C))
-    assert not node.plan().others_record
-    node.peers = [peer(guard=Guard.AUDIT)]
-    assert node.plan().others_record and not node.plan(is_first=False).others_record
+    assert not node.plan().others_on_trial
+    node.peers = [peer(guard=GuardLevel.AUDIT)]
+    assert node.plan().others_on_trial and not node.plan(is_first=False).others_on_trial
     node.peers = [replace(node.peers[0], policy_digest=node.plan().policy.digest)]
-    assert not node.plan().others_record
+    assert not node.plan().others_on_trial
 
 
 @pytest.mark.parametrize("text", [rule("mine", "enforce", C), generate.LENIENT_DEFAULTS, generate.LEASE_DEFAULTS])
@@ -167,7 +171,7 @@ def test_the_programs_of_a_container_do_not_count(node, monkeypatch):
     for pid, name, namespace in ((1, "systemd", 1), (7, "sanlock", 1), (8, "sanlock", 2), (9, "pacemakerd", 2)):
         node.process(pid, name, 1)
         (node.root / f"proc/{pid}/ns/pid").symlink_to(f"pid:[{namespace}]")
-    writers = {"sdc": scan.Writer(7, "sanlock"), "sdd": scan.Writer(8, "sanlock")}
+    writers = {"sdc": scan.WritingProcess(7, "sanlock"), "sdd": scan.WritingProcess(8, "sanlock")}
     monkeypatch.setattr(scan, "scan", lambda _: {node.number(x): scan.Usage(writers=[writers[x]]) for x in writers})
     assert programs.running(node.root) == {"systemd", "sanlock"}
     assert node.exempt() == {"sdc", "sdc1"}
@@ -354,7 +358,7 @@ def test_a_shared_disk_that_the_boot_needs_early_stops_it(node):
 def test_the_first_node_gets_a_note_on_a_lun_that_its_boot_needs_early(node):
     node.write("etc/fstab", "/dev/sdc1 none swap defaults\n")
     plan = node.plan()
-    (note,) = etcd_checks.next_boot(plan.policy, plan.node.devices, node.root)
+    (note,) = etcd_checks.next_boot_notes(plan.policy, plan.node.devices, node.root)
     assert "/etc/fstab:1 does not wait for etcd" in note
 
 
@@ -375,7 +379,7 @@ def test_a_private_lun_with_the_data_of_etcd_does_not_stop_it_under_a_kept_defau
     node.write("etc/fstab", "/dev/sdc1 /var/lib/etcd ext4 defaults 0 2\n")
     node.policy(rule("san", "enforce", A))
     plan = node.plan()
-    (note,) = etcd_checks.luns_have_rules(plan.policy, None, "node-1", plan.node.devices)
+    (note,) = etcd_checks.check_luns_have_rules(plan.policy, None, "node-1", plan.node.devices)
     assert C in note and "refused once another node sees them" in note
     node.peers = [peer()]
     assert "/var/lib/etcd" in node.stop()

@@ -55,7 +55,7 @@ class Node(Site):
 
     def noted(self, **fields):
         """Have the note of a daemon that has found no line on a leased disk so far."""
-        self.write(note.FILE, note.Note(**{"needed": essential.data_paths(kubelet=False), **fields}).text())
+        self.write(note.FILE, note.BootNote(**{"needed": essential.data_paths(kubelet=False), **fields}).text())
         return self
 
     def etc(self):
@@ -160,8 +160,8 @@ def test_a_lone_node_has_no_finding_unless_it_asks_pacemaker_or_is_about_to_shar
     node.settings = replace(shared, store=replace(shared.store, kind=StoreKind.SQLITE))
     node.policy(rule("san", "audit", C) + "multi_attached = false\n")
     assert node.promote()["promoted"] == ["san"] and node.findings() == []
-    assert boot_check.warnings_of(shared, node.root) == []  # the new daemon notes the line
-    assert "/etc/fstab:1" in boot_check.warnings_of(shared, node.has(PLAIN + OVERLAY).root)[0]
+    assert boot_check.warnings_for_settings(shared, node.root) == []  # the new daemon notes the line
+    assert "/etc/fstab:1" in boot_check.warnings_for_settings(shared, node.has(PLAIN + OVERLAY).root)[0]
     node.settings = replace(node.settings, cluster=replace(shared.cluster, view=ViewKind.PACEMAKER))
     for line in (PLAIN, "/dev/sdc1 /srv xfs x-enforcer", "/dev/sdc1 /srv xfs x-systemd.before=pacemaker.service"):
         assert "let a resource of Pacemaker start it" in node.has(line).run("check").out
@@ -207,7 +207,7 @@ def test_a_line_that_cannot_wait_is_left_as_it_is(node, files, remedy):
     ],
     ids=range(6),
 )
-def test_a_use_by_way_of_another_line_or_a_link_is_found_with_a_remedy_that_fits(node, files, code, remedy):
+def test_a_use_through_another_line_or_a_link_is_found_with_a_remedy_that_fits(node, files, code, remedy):
     (node.root / "link").symlink_to("srv")
     assert node.has(files).findings() == [(code, "/srv")] and remedy in node.run("check").out
 

@@ -17,13 +17,13 @@ from lab_day import enforcer, fits, log_of, records
 from lab_machine import A, C, D, node_of_two, three_luns
 
 from enforcer.cli.planning import policy_trials
-from enforcer.cli.planning.sharing import Sharing
-from enforcer.cli.planning.survey import Survey
+from enforcer.cli.planning.sharing import LunSharing
+from enforcer.cli.planning.survey import DiskSurvey
 from enforcer.linux.files import atomic_file
 from enforcer.policy import parse
 from enforcer.policy.editing import generate
 from enforcer.policy.editing.generated import PolicyFile
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.settings import StoreKind, ViewKind
 from tests.unit.cli.planning.test_written_by_all import ASM, SBD, Node, rule
 from tools.rig import labels
@@ -40,7 +40,7 @@ class Site(Node):
 
     def __init__(self, root, monkeypatch, daemon):
         super().__init__(root, monkeypatch)
-        monkeypatch.setattr(policy_trials, "Survey", partial(Survey, configuration=bytes))
+        monkeypatch.setattr(policy_trials, "DiskSurvey", partial(DiskSurvey, configuration=bytes))
         self.daemon = daemon
         self.socket = daemon.path
         self.file = root / "policy.d/10-site.toml"
@@ -78,7 +78,9 @@ class Site(Node):
     def enforced(self):
         """The devices that a rule enforces on."""
         policy = self.installed()
-        entries = {each.name: guards(policy, each, Facts(frozenset({"node-2"}))) for each in self.look().devices}
+        entries = {
+            each.name: decide_guard(policy, each, PolicyFacts(frozenset({"node-2"}))) for each in self.look().devices
+        }
         return {name for name, each in entries.items() if each.guarded and each.rule and not each.audit}
 
     def add_lun(self):
@@ -259,7 +261,7 @@ def test_the_joined_rule_has_the_lun_that_an_enforced_group_has_gained(node):
 
 def test_rules_are_not_joined_if_a_leased_volume_would_lose_its_rule(node, monkeypatch):
     extend_an_enforced_group(node)
-    monkeypatch.setattr(Sharing, "luns_of_groups", lambda *_: set())
+    monkeypatch.setattr(LunSharing, "luns_of_groups", lambda *_: set())
     assert node.skipped() == {"[defaults]": "no-rule"} and "dm-2" in node.enforced()
 
 
@@ -326,7 +328,7 @@ MOUNT_UNIT = "[Mount]\nWhat = /dev/sdc1\nWhere=/srv\n"
         ),
     ],
 )
-def test_each_way_to_use_a_disk_before_the_store_answers_holds_its_rule_up(node, files, remedy):
+def test_each_kind_of_use_of_a_disk_before_the_store_answers_holds_its_rule_up(node, files, remedy):
     node.set_up()
     for name, text in files.items():
         node.write(f"etc/{name}", text)
@@ -502,7 +504,7 @@ def test_a_lun_that_the_boot_needs_gets_no_rule_that_would_leave_it_open_to_two_
     assert [x.mode for x in node.add_rules()] == ["enforce"] * is_refused
     node.promote()
     sde = next(each for each in node.look().devices if each.name == "sde")
-    guarding = guards(node.installed(), sde, Facts(frozenset({"node-2"})))
+    guarding = decide_guard(node.installed(), sde, PolicyFacts(frozenset({"node-2"})))
     assert guarding.guarded and not guarding.audit
 
 
@@ -538,14 +540,14 @@ NAMES = st.text(st.characters(min_codepoint=33, max_codepoint=126, exclude_chara
 @given(st.lists(NAMES, min_size=1, max_size=4, unique=True), st.text(max_size=9), st.sampled_from(["\n", "\r\n"]))
 def test_any_generated_file_is_recognised_and_rewritten_to_its_luns(names, note, line_end):
     luns = [f"scsi-{name}" for name in names]
-    groups = [generate.Group(lun, {glob.escape(lun)}, [note]) for lun in luns]
-    content = generate.text(groups, [note]).replace("\n", line_end).encode()
+    groups = [generate.RuleGroup(lun, {glob.escape(lun)}, [note]) for lun in luns]
+    content = generate.policy_text(groups, [note]).replace("\n", line_end).encode()
     file = PolicyFile("10-a.toml", content)
     assert [rule.luns for rule in file.rules.values()] == [(lun,) for lun in luns]
     for each in file.rules.values():
         file.retire(each, "joined")
     file.put_joined("all", luns, each)
-    file.end_defaults()
+    file.replace_defaults()
     (table,) = tomllib.loads(file.content().decode())["rule"]
     assert set(table["match"]["device"]) == {mask for group in groups for mask in group.masks}
     assert tomllib.loads(file.content().decode())["defaults"] == {"multi_attached": "lease"}

@@ -43,7 +43,7 @@ def test_the_result_is_the_same_and_keeps_the_form(node):
 
 
 def test_luns_that_are_reported_as_added_are_in_a_file_that_ended_with_its_defaults(node):
-    node.policy(generate.text([], []).partition("# No disk")[0].rstrip())
+    node.policy(generate.policy_text([], []).partition("# No disk")[0].rstrip())
     assert node.promote()["added"] == [A, C, D]
     assert [rule.match.device for rule in node.installed().rules] == [(A, C, D)]
     assert node.installed().defaults == parse.parse(generate.LEASE_DEFAULTS).defaults

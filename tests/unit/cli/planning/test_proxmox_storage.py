@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from enforcer.cli.planning.proxmox_storage import LeftOut, Storage, parse
-from enforcer.cli.planning.survey import Survey
-from enforcer.cli.planning.this_node import look
+from enforcer.cli.planning.proxmox_storage import SharedLvmStorage, SkippedStorage, parse
+from enforcer.cli.planning.survey import DiskSurvey
+from enforcer.cli.planning.this_node import scan
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.editing import generate
 from enforcer.policy.parse import parse as parse_policy
@@ -44,18 +44,18 @@ A, B, C = (f"wwn-0x5000c50015ea71a{end}" for end in "abc")
 )
 def test_what_is_left_out_has_its_line_and_spares_the_next_storage(text, line, why):
     first, second = parse(f"{text}\n\n{SAN}".encode())
-    assert isinstance(first, LeftOut) and first.line == line and why in first.why
-    assert isinstance(second, Storage)
+    assert isinstance(first, SkippedStorage) and first.line == line and why in first.why
+    assert isinstance(second, SharedLvmStorage)
 
 
 @seed(1)
 @given(st.lists(st.from_regex(r"[a-z][a-z0-9_.+-]{0,8}", fullmatch=True), min_size=1, max_size=5), st.randoms())
-def test_the_way_a_file_is_typed_changes_nothing(groups, random):
+def test_the_layout_of_a_file_changes_nothing(groups, random):
     lines, expected = [], []
     for group in groups:
         gap = random.choice([" ", "\t", " \t "])
         lines.append(f"{random.choice(['lvm', 'LVM'])}:{gap}s-{group}")
-        expected.append(Storage(len(lines), f"s-{group}", group))
+        expected.append(SharedLvmStorage(len(lines), f"s-{group}", group))
         body = [f"vgname{gap}{group}", random.choice(["shared", "shared 1"]), "disable 0", "content images", ""]
         for each in random.sample(body, len(body)):
             lines += random.choice([[], ["#lvm: old"], ["\t# disable \u2028 é"]])
@@ -88,10 +88,10 @@ class Node(Machine):
         self.disks.write(dev, 0, lvm_head({}, group=group))
 
     def generate(self, system=""):
-        node = look(self.root / "nobody", self.root)
+        node = scan(self.root / "nobody", self.root)
         devices = tuple(replace(each, system="holds /" * (each.name == system)) for each in node.devices)
-        survey = Survey(replace(node, devices=devices), bytes, self.disks)
-        parse_policy(text := generate.text(survey.groups, survey.left_out))
+        survey = DiskSurvey(replace(node, devices=devices), bytes, self.disks)
+        parse_policy(text := generate.policy_text(survey.groups, survey.left_out))
         return [group.masks for group in survey.groups], text
 
 
@@ -120,7 +120,7 @@ def test_labels_are_read_on_partitions_and_multipath_maps_but_not_on_paths(node)
 
 @pytest.mark.thorough
 def test_disks_that_hang_fail_or_are_damaged_are_named(node, monkeypatch):
-    monkeypatch.setattr("enforcer.cli.planning.survey._READ_WITHIN_S", 1.0)
+    monkeypatch.setattr("enforcer.cli.planning.survey._READ_TIMEOUT_S", 1.0)
     node.disks.fail(Does.MARKS, SDA)
     node.disks.write(SDB, 4096, b"damage")
     answers = node.disks.hang(Does.MARKS, SDC)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.cli.planning.sbd_settings import Named, Unclear, parse
+from enforcer.cli.planning.sbd_settings import SbdDevice, UnclearSbdLine, parse
 
 
 @pytest.mark.parametrize(
@@ -63,9 +63,9 @@ def test_sbd_without_a_disk_names_none(text):
         (": ${SBD_DEVICE:=/dev/a}", "not a plain assignment"),
     ],
 )
-def test_a_doubt_has_its_line_and_a_remedy(line, why):
+def test_an_uncertain_value_has_its_line_and_a_remedy(line, why):
     (found,) = parse(f'# sbd\r\nX="a\nb"\n{line}\nSBD_PACEMAKER=yes\n'.encode())
-    assert isinstance(found, Unclear) and found.line == 4 and why in found.why
+    assert isinstance(found, UnclearSbdLine) and found.line == 4 and why in found.why
 
 
 @given(st.lists(st.text("ab-_.:#=\\*é", min_size=1).map("/dev/".__add__), min_size=1, max_size=3), st.integers(0, 2))
@@ -74,14 +74,14 @@ def test_it_reads_what_a_shell_reads(paths, form):
     forms = (shlex.quote(value), '"' + value.replace("\\", "\\\\") + '"', "".join("\\" + each for each in value))
     text = f"SBD_DEVICE={forms[form]} # disks\n".encode()
     shell = subprocess.run(["sh"], input=text + b'printf %s "$SBD_DEVICE"', capture_output=True, check=True)
-    assert list(parse(text)) == [Named(1, path) for path in shell.stdout.decode().split(";")]
+    assert list(parse(text)) == [SbdDevice(1, path) for path in shell.stdout.decode().split(";")]
 
 
 @given(st.lists(st.sampled_from([b"SBD_DEVICE=", b"SBD_OPTS=-d", b"/a", *(bytes([x]) for x in b"\"'\\\n\r #;\0\xff")])))
-def test_any_bytes_give_whole_paths_or_doubts(pieces):
-    assert all(isinstance(each, Unclear) or each.path.startswith("/") for each in parse(b"".join(pieces)))
+def test_any_bytes_give_whole_paths_or_warnings(pieces):
+    assert all(isinstance(each, UnclearSbdLine) or each.path.startswith("/") for each in parse(b"".join(pieces)))
 
 
-def test_a_value_that_doubles_on_each_line_ends_in_a_doubt():
+def test_a_value_that_doubles_on_each_line_ends_in_a_warning():
     (found,) = parse(b"A=a\n" + b"A=$A$A\n" * 100 + b"SBD_DEVICE=/$A")
-    assert isinstance(found, Unclear)
+    assert isinstance(found, UnclearSbdLine)

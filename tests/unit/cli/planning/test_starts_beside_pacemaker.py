@@ -18,8 +18,8 @@ from enforcer.cli.planning import cib as planning_cib
 from enforcer.cli.planning import failover_time, find_device, survey
 from enforcer.cluster.pacemaker import rehearsal
 from enforcer.cluster.pacemaker.corosync import Votes
-from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, Member, Running
-from enforcer.cluster.view import Fencing, Opinion, Stance
+from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode, ResourceInstance
+from enforcer.cluster.view import FencingEvent, Opinion, OpinionKind
 from enforcer.daemon.requests.stages import agreement
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S
 from enforcer.model.disks.resource import ResourceId
@@ -61,7 +61,7 @@ class Cluster:
 
     def state(self):
         members = (
-            Member(x, x if x == self.remote else x[-1], x not in self.offline, False, False, False, False, True)
+            PacemakerNode(x, x if x == self.remote else x[-1], x not in self.offline, False, False, False, False, True)
             for x in self.names
         )
         root, running = ElementTree.fromstring(self.cib), []
@@ -69,7 +69,7 @@ class Cluster:
         for name in (each.get("id") for each in root.iter("primitive")):
             for place in (self.instances or self.names) if name in cloned else [self.places.get(name, self.active)]:
                 role, nodes = ("Stopped", ()) if place in self.offline else ("Started", (place,))
-                running.append(Running(name, role, True, False, False, nodes, name in cloned))
+                running.append(ResourceInstance(name, role, True, False, False, nodes, name in cloned))
         return ClusterState(True, self.stonith, False, (*members,), (*running,), _ignores_quorum=self.ignores_quorum)
 
     def votes(self):
@@ -85,7 +85,7 @@ class Cluster:
 def cluster(monkeypatch):
     made = Cluster()
     monkeypatch.setattr(survey, "cluster_configuration", lambda: made.cib.encode())
-    monkeypatch.setattr(planning_cib, "Pacemaker", lambda: made)
+    monkeypatch.setattr(planning_cib, "PacemakerQueries", lambda: made)
     return made
 
 
@@ -267,15 +267,15 @@ def test_a_node_that_is_offline_now_holds_up_nothing(node, cluster):
 
 
 @pytest.mark.parametrize("trouble", [{"unclean": True}, {"pending": True}, {"leaving": True}, {"standby": True}])
-def test_trouble_that_passes_holds_up_nothing(node, cluster, trouble):
+def test_a_transient_error_holds_up_nothing(node, cluster, trouble):
     cluster.cib = cib(FS)
-    now = replace(cluster.state(), with_quorum=False, leaving=True, fencings=(Fencing(THERE, "key", done=False),))
+    now = replace(cluster.state(), with_quorum=False, leaving=True, fencings=(FencingEvent(THERE, "key", done=False),))
     cluster.state = lambda: replace(now, members=tuple(replace(each, **trouble) for each in now.members))
     assert node.set_up().skipped() == {}
 
 
 def test_sqlite_needs_the_view_to_vouch_for_a_shared_disk(node, cluster, monkeypatch):
-    monkeypatch.setattr(rehearsal, "decide", lambda *_: Opinion(Stance.NO_OBJECTION, ""))
+    monkeypatch.setattr(rehearsal, "decide", lambda *_: Opinion(OpinionKind.NO_OBJECTION, ""))
     cluster.cib = cib(FS)
     node.policy(rule("db", "audit", C) + "multi_attached = false\n")
     assert node.doctor() == []
@@ -290,9 +290,9 @@ def test_a_path_on_a_dead_server_hangs_no_command(node, cluster, monkeypatch):
         assert path != "/srv/nfs/data" or over.wait(600)
         return real(path, root)
 
-    over, real = threading.Event(), find_device.number_behind
-    monkeypatch.setattr(find_device, "number_behind", number_behind)
-    monkeypatch.setattr(planning_cib, "_WITHIN_S", 0.1)
+    over, real = threading.Event(), find_device.device_number
+    monkeypatch.setattr(find_device, "device_number", number_behind)
+    monkeypatch.setattr(planning_cib, "_READ_TIMEOUT_S", 0.1)
     cluster.cib = cib(primitive("bound", device="/srv/nfs/data"))
     try:
         assert node.doctor() == []
@@ -437,7 +437,7 @@ def test_the_check_knows_how_long_a_start_waits():
     assert failover_time.LAST_TRY_S == agreement.LAST_TRY_S
 
 
-def test_a_standby_that_cannot_tell_the_members_of_an_array_warns_of_its_refused_failover(node, cluster):
+def test_a_standby_that_cannot_determine_the_members_of_an_array_warns_of_its_refused_failover(node, cluster):
     build(node, cluster, "md", active=False)
     on_etcd(node)
     node.policy(rule("all", "audit", "*"))

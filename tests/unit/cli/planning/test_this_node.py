@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from enforcer import settings
-from enforcer.cli.planning.this_node import look  # the real one, before a fixture takes its place
+from enforcer.cli.planning.this_node import scan  # the real one, before a fixture takes its place
 from tools.rig.machine import Machine
 
 
@@ -24,7 +24,7 @@ def test_a_disk_has_the_name_that_the_settings_give_it(
     machine.plain("vdb", "254:16")
     (machine.root / "dev/disk/by-path").mkdir(parents=True)
     (machine.root / "dev/disk/by-path/pci-1").symlink_to("../../vdb")
-    node = look(tmp_path / "nobody.sock", machine.root)
+    node = scan(tmp_path / "nobody.sock", machine.root)
     (disk,) = node.devices
     assert [str(resource) for resource in disk.resources] == [
         "given-db"

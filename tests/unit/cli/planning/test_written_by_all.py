@@ -15,12 +15,12 @@ from lab_machine import A, C, D, node_of_two, three_luns
 from enforcer import settings
 from enforcer.cli.doctor import disk_checks
 from enforcer.cli.planning import this_node, written_by_all
-from enforcer.cli.planning.objections import Cause, objections
-from enforcer.cli.planning.survey import Survey
-from enforcer.cli.planning.this_node import look
+from enforcer.cli.planning.objections import ObjectionCause, objections
+from enforcer.cli.planning.survey import DiskSurvey
+from enforcer.cli.planning.this_node import scan
 from enforcer.policy import parse
 from enforcer.policy.editing import generate
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.storage import disk_access, sysfs
 from tools.rig import labels
 from tools.rig.disks import Does, LabDisks
@@ -51,11 +51,11 @@ class Node(Machine):
         chosen = replace(chosen, paths=replace(chosen.paths, policy_dirs=(str(root / "policy.d"),)))
         self.settings = replace(chosen, store=replace(chosen.store, kind=settings.StoreKind.ETCD))
         monkeypatch.setattr(settings, "load", lambda *_, **__: self.settings)
-        monkeypatch.setattr(this_node, "look", lambda _: self.look())
+        monkeypatch.setattr(this_node, "scan", lambda _: self.look())
         monkeypatch.setattr(disk_access, "DiskAccess", lambda **_: self.disks)
 
     def look(self):
-        node = look(self.socket, self.root)
+        node = scan(self.socket, self.root)
         return replace(
             node, devices=tuple(replace(x, system="holds /" * (x.name == self.system)) for x in node.devices)
         )
@@ -68,14 +68,14 @@ class Node(Machine):
         (self.root / "policy.d/10-site.toml").chmod(0o644)
 
     def generate(self):
-        survey = Survey(self.look(), bytes, self.disks)
-        return generate.text(survey.groups, survey.left_out), survey.warnings
+        survey = DiskSurvey(self.look(), bytes, self.disks)
+        return generate.policy_text(survey.groups, survey.left_out), survey.warnings
 
     def unguarded(self):
         """After a trial of 0.6.0: all generated rules enforce, and [defaults] is gone."""
         text = self.generate()[0].replace(generate.LENIENT_DEFAULTS, "").replace('mode  = "audit"', 'mode = "enforce"')
-        policy, shared = parse.parse(text), Facts(frozenset({"node-2"}))
-        return {each.name for each in self.look().devices if not guards(policy, each, shared).guarded}
+        policy, shared = parse.parse(text), PolicyFacts(frozenset({"node-2"}))
+        return {each.name for each in self.look().devices if not decide_guard(policy, each, shared).guarded}
 
     def doctor(self):
         return disk_checks.check(None, self.socket)
@@ -114,7 +114,7 @@ def test_a_generated_policy_exempts_the_devices_of_sbd_and_no_others(node, file,
     assert f"is a disk of SBD (/{file}:2)" in node.generate()[0]
 
 
-def test_what_else_the_exemption_fits_is_said(node):
+def test_what_else_the_exemption_fits_is_reported(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc;/dev/sdd1")
     node.write("etc/fstab", "/dev/sdc1 /srv ext4")
     text, warnings = node.generate()
@@ -129,7 +129,7 @@ def test_a_volume_of_sbd_takes_no_other_volume_with_it(node):
     assert node.unguarded() == {"dm-2"}
 
 
-def test_an_absent_device_is_exempt_if_its_path_tells_the_lun_and_is_warned_of_otherwise(node):
+def test_an_absent_device_is_exempt_if_its_path_identifies_the_lun_and_is_warned_of_otherwise(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/disk/by-id/scsi-35000c50015ea71ac-part1;/dev/mapper/away")
     text, (warning,) = node.generate()
     first = parse.parse(text).rules[0]
@@ -166,7 +166,7 @@ def test_settings_that_name_a_disk_with_other_data_exempt_nothing(node, name, he
     assert "No rule: /etc/default/sbd" not in said.out and "not taken for a disk of SBD" in said.err
 
 
-def test_a_blank_disk_of_sbd_stays_exempt_with_the_doubt_at_its_rule(node):
+def test_a_blank_disk_of_sbd_stays_exempt_with_the_warning_at_its_rule(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc1")
     node.head("sdc1", b"")
     (paragraph,) = [part for part in enforcer("policy", "generate").out.split("\n\n") if "no header" in part]
@@ -200,7 +200,7 @@ def test_a_cleared_label_or_a_tag_elsewhere_is_no_header(node, head):
 
 
 def test_headers_are_only_read_and_a_silent_disk_is_named_in_time(node, monkeypatch):
-    monkeypatch.setattr(written_by_all, "_WITHIN_S", 0.5)
+    monkeypatch.setattr(written_by_all, "_READ_TIMEOUT_S", 0.5)
     flags, opened = set(), node.disks.opened
     monkeypatch.setattr(node.disks, "opened", lambda dev, how: flags.add(how) or opened(dev, how))
     for name in ("sdc", "sdd"):
@@ -211,7 +211,7 @@ def test_headers_are_only_read_and_a_silent_disk_is_named_in_time(node, monkeypa
     took_s = time.monotonic() - began
     answers.set()
     assert [each.device.name for each in search.found] == ["sdd"] and took_s < 5
-    assert search.doubts == [
+    assert search.warnings == [
         "sdc could not be searched for a header of SBD, Oracle ASM, GPFS or sanlock: no answer in time"
     ]
     assert flags == {os.O_RDONLY | os.O_DIRECT} and node.number("sda") not in node.disks.were_opened
@@ -219,25 +219,25 @@ def test_headers_are_only_read_and_a_silent_disk_is_named_in_time(node, monkeypa
 
 def by_settings(node, _daemon):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc1")
-    return Cause.SETTINGS
+    return ObjectionCause.SETTINGS
 
 
 def by_header(node, _daemon):
     node.head("sdc1", ASM)
-    return Cause.HEADER
+    return ObjectionCause.HEADER
 
 
 def by_conflict(node, daemon):
     conflict = {"resource": f"{C}/p1", "node": "node-2", "holders": ["node-1"]}
     daemon.replies = {"status": {"node": "node-1"}, "who": {"conflicts": [conflict]}}
     node.socket = daemon.path
-    return Cause.CONFLICT
+    return ObjectionCause.CONFLICT
 
 
 def by_an_older_daemon(node, daemon):
     daemon.replies = {"status": {"warnings": [f"IN USE ON TWO NODES: {C}/p1: sdc1 is in use here"]}, "who": {}}
     node.socket = daemon.path
-    return Cause.CONFLICT
+    return ObjectionCause.CONFLICT
 
 
 @pytest.mark.parametrize("evidence", [by_settings, by_header, by_conflict, by_an_older_daemon])
@@ -256,7 +256,7 @@ def test_ready_and_doctor_object_and_promote_warns_until_an_earlier_rule_is_off(
     assert answer("policy", "promote", "other", *where)["warnings"] == []
     said = enforcer("policy", "promote", "san", *where)
     assert said.code == 0 and "has mode enforce now" in said.out and "san should not enforce: sdc1" in said.err
-    assert [(each.ok, bool(each.remedy)) for each in node.doctor()] == [(cause is Cause.HEADER, True)]
+    assert [(each.ok, bool(each.remedy)) for each in node.doctor()] == [(cause is ObjectionCause.HEADER, True)]
 
     node.policy(rule("all-write", "off", f"{C}/p1") + rule("san", "enforce", C))
     assert enforcer("audit", "ready", "san", *node.log()).code == 0 and node.doctor() == []
@@ -285,7 +285,7 @@ def test_a_disk_of_sbd_that_no_rule_names_is_held_against_the_default(node):
     assert objections(parse.parse('[defaults]\nmulti_attached = "permit"'), node.look()).found == ()
 
 
-def test_nobody_is_told_to_switch_the_rule_of_sbd_on(node):
+def test_nobody_is_advised_to_switch_the_rule_of_sbd_on(node):
     by_settings(node, None)
     node.policy(node.generate()[0])
     said = enforcer("policy", "promote", "sbd", "--dir", node.root / "policy.d")
@@ -321,7 +321,7 @@ def test_a_drbd_volume_keeps_its_rule_without_a_disk_of_its_own(tmp_path, monkey
     assert "keep this rule" in paragraph and "local" not in paragraph
 
 
-def test_a_shared_disk_below_drbd_keeps_its_own_rule_and_the_way_to_start_under_it(node):
+def test_a_shared_disk_below_drbd_keeps_its_own_rule_and_a_hint_on_starting_under_it(node):
     node.virtual("drbd0", "147:0")
     node.stack("drbd0", "sdc")
     (paragraph,) = [part for part in node.generate()[0].split("\n\n") if C in part]
@@ -338,9 +338,9 @@ def test_a_local_disk_with_drbd_on_a_part_gets_a_rule_only_if_another_node_sees_
     here = node.look()
     devices = {each.name: each for each in here.devices}
     here = replace(here, seen={devices["sdc"].resources[0].lun: frozenset({"node-2"} if seen else ())})
-    survey = Survey(here, bytes, node.disks)
-    text = generate.text(survey.groups, survey.left_out)
+    survey = DiskSurvey(here, bytes, node.disks)
+    text = generate.policy_text(survey.groups, survey.left_out)
     policy = parse.parse(text)
-    assert guards(policy, devices["drbd0"]).guarded and guards(policy, devices[below]).guarded is seen
+    assert decide_guard(policy, devices["drbd0"]).guarded and decide_guard(policy, devices[below]).guarded is seen
     assert (f"# WARNING: {below} holds this node's copy of drbd0" in text) is seen
     assert ("# No rule: sdc: it holds this node's copy of drbd0" in text) is not seen

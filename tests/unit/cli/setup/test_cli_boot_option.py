@@ -28,7 +28,7 @@ class Terminal(io.StringIO):
 @pytest.fixture
 def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Tree:
     made = Tree(tmp_path, "Debian")
-    monkeypatch.setattr(boot_option, "TOP", tmp_path)
+    monkeypatch.setattr(boot_option, "ROOT_DIR", tmp_path)
     monkeypatch.setenv("PATH", made.path)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "sync", lambda: None)

@@ -21,7 +21,7 @@ WWW = GuardedMount("8:32@1", "8:32", "sdc", ("wwn-c",), "xfs", False, ("/srv\x1b
 
 def _node(name: str, *mounts: GuardedMount, **more: Any) -> dict[str, Any]:
     facts = {"boot_id": "b", "live": True, "told_by": "node", "older": False} | more
-    return {"node": name, "mounts": [mount.facts() for mount in mounts], **facts}
+    return {"node": name, "mounts": [mount.as_json() for mount in mounts], **facts}
 
 
 @pytest.fixture

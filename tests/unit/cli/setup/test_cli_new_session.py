@@ -54,7 +54,7 @@ class Node:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     made = Node(tmp_path)
-    monkeypatch.setattr(new_session, "Client", lambda _: made)
+    monkeypatch.setattr(new_session, "ControlClient", lambda _: made)
     monkeypatch.setattr(new_session, "run_command", made.run)
     monkeypatch.setattr(new_session, "_WATCHDOGS", tmp_path, raising=False)
     return made

@@ -200,7 +200,7 @@ def test_a_copy_made_on_windows_is_the_same_log(log: Path, copied: str, capsys: 
     assert f"{log}:4: the line does not follow" in printed(capsys)
 
 
-def test_explain_tells_one_event(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_explain_describes_one_event(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explain", "E-1a2b3c-17", "--file", str(log)]) == 0
     text = printed(capsys)
     assert text.startswith("E-1a2b3c-17: mount of /dev/sdb1 refused with EBUSY")

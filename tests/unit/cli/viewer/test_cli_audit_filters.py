@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 import pytest
 from lab_day import BOTH, DB, ONE, WEB, answer, enforcer, later, log_of, records
 
-from enforcer.cli.viewer.page import moment
-from enforcer.cli.when import since
+from enforcer.cli.viewer.page import format_time
+from enforcer.cli.when import parse_time_option
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 
@@ -34,11 +34,11 @@ def test_a_disk_is_found_by_each_of_its_names(name):
 
 @pytest.mark.parametrize("printed", ["12-25 01:53", "2026-12-25 02:53:00 +01", "Friday, 2026-12-25 01:53:00 UTC"])
 def test_a_time_is_taken_as_it_is_printed(printed):
-    assert since(printed, datetime(2027, 1, 3, tzinfo=UTC)) == datetime(2026, 12, 25, 1, 53, tzinfo=UTC)
+    assert parse_time_option(printed, datetime(2027, 1, 3, tzinfo=UTC)) == datetime(2026, 12, 25, 1, 53, tzinfo=UTC)
 
 
 def test_the_printed_second_of_a_record_holds_that_record():
-    second = moment(PERMIT["time"], "%Y-%m-%d %H:%M:%S %Z")
+    second = format_time(PERMIT["time"], "%Y-%m-%d %H:%M:%S %Z")
     assert PERMIT in found("--since", second, "--until", second, *BOTH)
 
 

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lab_day import BOTH, DB, ONE, WEB, answer, enforcer, later, log_of, records
 
-from enforcer.audit.history.scan import seconds
-from enforcer.audit.read.view import Record
-from enforcer.cli.viewer.now import Now
+from enforcer.audit.history.scan import to_seconds
+from enforcer.audit.read.view import AuditRecord
+from enforcer.cli.viewer.now import TopSnapshot
 from enforcer.cli.viewer.ticks import ticks
-from enforcer.cli.viewer.top_screen import Screen
+from enforcer.cli.viewer.top_screen import TopScreen
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 HOUR = 3600
@@ -49,7 +49,7 @@ def logged(file, *changes):
     ],
 )
 def test_ticks_are_round_times_of_the_readers_zone_and_a_phone_keeps_the_roundest(berlin, since, span_s, labels):
-    found = ticks(seconds(since), seconds(since) + span_s)
+    found = ticks(to_seconds(since), to_seconds(since) + span_s)
     assert " ".join(f"({each.label})" if each.minor else each.label for each in found) == labels
 
 
@@ -96,8 +96,8 @@ def test_the_timeline_counts_and_marks_would_be_refusals_apart(tmp_path):
     ],
 )
 def test_top_calls_no_would_be_refusal_a_refusal(effects, title):
-    now = Now("node-1", refusals=[Record.of({**PERMIT, "effect": effect}) for effect in effects])
-    assert title in [line.text.strip() for line in Screen().lines(now, 80, 24)]
+    now = TopSnapshot("node-1", refusals=[AuditRecord.from_json({**PERMIT, "effect": effect}) for effect in effects])
+    assert title in [line.text.strip() for line in TopScreen().lines(now, 80, 24)]
 
 
 def test_the_bars_of_the_summary_show_would_be_refusals_apart(monkeypatch):

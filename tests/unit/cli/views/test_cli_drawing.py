@@ -11,16 +11,16 @@ from audit_samples import ALL, hostile, hostile_record, record
 from cli_samples import LEASE, STATUS, WHO
 from hypothesis import HealthCheck, given, settings
 
-from enforcer.audit.read.view import Record
-from enforcer.cli.viewer.columns import usual
+from enforcer.audit.read.view import AuditRecord
+from enforcer.cli.viewer.columns import default_columns
 from enforcer.cli.viewer.table import AuditTable
 from enforcer.cli.views import render, words
 from enforcer.frontend.output import Output
 from enforcer.util.escape import to_json
 
 
-def table(rows: list[Record], width: int) -> object:
-    return AuditTable(usual(width, nodes=False), width).drawn(rows)
+def table(rows: list[AuditRecord], width: int) -> object:
+    return AuditTable(default_columns(width, nodes=False), width).render(rows)
 
 
 def drawn(*things: object, width: int = 100) -> str:
@@ -31,7 +31,7 @@ def drawn(*things: object, width: int = 100) -> str:
 
 @pytest.mark.parametrize("width", [60, 80, 100, 200])
 def test_the_audit_table_fits_the_terminal(width: int) -> None:
-    rows = [Record.of(record(verdict)) for verdict in ALL]
+    rows = [AuditRecord.from_json(record(verdict)) for verdict in ALL]
     text = drawn(table(rows, width), width=width)
     assert all(len(line) <= max(width, 80) for line in text.splitlines())
 
@@ -54,7 +54,7 @@ def test_colour_is_for_terminals_and_not_where_it_is_unwanted(monkeypatch: pytes
         def isatty(self) -> bool:
             return True
 
-    row = Record.of(record(ALL[0]))
+    row = AuditRecord.from_json(record(ALL[0]))
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
     coloured = Terminal()
@@ -69,7 +69,9 @@ def test_colour_is_for_terminals_and_not_where_it_is_unwanted(monkeypatch: pytes
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(hostile)
 def test_no_renderer_lets_a_hostile_name_through(name: str) -> None:
-    rows = [Record.of(json.loads(to_json({**hostile_record(name, verdict), "why": name}))) for verdict in ALL]
+    rows = [
+        AuditRecord.from_json(json.loads(to_json({**hostile_record(name, verdict), "why": name}))) for verdict in ALL
+    ]
     device = {**dict.fromkeys(WHO["devices"][0], name), "resources": [name], "seen_by": [name]}
     lease = {
         **dict.fromkeys(LEASE, name),

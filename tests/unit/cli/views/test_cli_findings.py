@@ -12,26 +12,26 @@ from lab_peers import GUARDED, record
 
 from enforcer import settings
 from enforcer.cli.views import headline
-from enforcer.daemon.health.verbs import _view
+from enforcer.daemon.health.verbs import _cluster_status
 from enforcer.health import peers
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.findings import CODES, finding, ranked
+from enforcer.model.findings import CODES, finding, rank_findings
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness
-from enforcer.model.node_state import Gate
+from enforcer.model.node_state import GateState
 from tools.site import findings as entries
 
 WELL = REPLIES["status"] | {"guarded": {"enforce": 2, "audit": 0}, "waiting": []}
 
 
 def status(*found, accept=()):
-    return WELL | {"findings": [each.as_json() for each in ranked(found, accept)]}
+    return WELL | {"findings": [each.as_json() for each in rank_findings(found, accept)]}
 
 
 def cluster(records, *leases, store="etcd"):
-    me, *_ = peers.peers_of(records)
+    me, *_ = peers.peers_from_records(records)
     return {
         "node": me.node,
-        **_view(me, [], records, (), leases, store, lambda _: "2026-03-01T03:00:00Z"),
+        **_cluster_status(me, [], records, (), leases, store, lambda _: "2026-03-01T03:00:00Z"),
         "trouble": "",
     }
 
@@ -46,17 +46,17 @@ def test_the_manual_has_the_current_entry_of_every_code():
 
 @pytest.mark.parametrize("code", CODES)
 def test_each_code_has_a_first_line_that_fits_and_promises_no_more_when_it_is_accepted(code):
-    plain = headline.of_answer(status(finding(code)))
-    accepted = headline.of_answer(status(finding(code), accept=[code]))
+    plain = headline.node_headline(status(finding(code)))
+    accepted = headline.node_headline(status(finding(code), accept=[code]))
     assert plain.verdict == CODES[code].verdict and len(str(plain)) <= 80
     is_chore = plain.verdict == "Protected, but" and CODES[code].severity != "critical"
     assert accepted.verdict == ("Protected" if is_chore else plain.verdict)
-    beside = headline.of_answer(status(finding(code), finding("partly-audit"), finding("lease-kept")))
+    beside = headline.node_headline(status(finding(code), finding("partly-audit"), finding("lease-kept")))
     assert len(str(beside)) <= 80 and not str(beside).startswith("Protected")
 
 
 def test_an_accepted_subject_leaves_the_others():
-    found = ranked([finding("peer-silent", name) for name in ("spare-1", "db-1")], ["peer-silent:spare-*"])
+    found = rank_findings([finding("peer-silent", name) for name in ("spare-1", "db-1")], ["peer-silent:spare-*"])
     assert [(each.subject, each.accepted) for each in found] == [("db-1", False), ("spare-1", True)]
 
 
@@ -108,7 +108,7 @@ def test_status_top_and_the_metrics_show_the_same_finding_as_text(daemon):
     assert 'enforcer_findings{code="peer-unguarded",severity="critical"} 1' in said
 
 
-def test_the_view_of_300_nodes_has_a_row_for_each_fits_80_columns_and_ends_with_the_trouble(daemon, monkeypatch):
+def test_the_view_of_300_nodes_has_a_row_for_each_fits_80_columns_and_ends_with_problems(daemon, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     records = [record(f"storage-node-{n:03}", GUARDED, ttl_s=30.0) for n in range(200)]
     records += [record(f"storage-node-{n}", {"wwn-a": "a"}, policy="q") for n in range(200, 299)]
@@ -132,13 +132,13 @@ def test_the_view_of_300_nodes_has_a_row_for_each_fits_80_columns_and_ends_with_
 
 def test_a_silent_store_hides_no_harm():
     told = {"nodes": [], "findings": [finding("two-writers").as_json()], "trouble": "no answer"}
-    assert headline.of_cluster(told).verdict == "NOT PROTECTED"
-    assert headline.of_cluster(told | {"findings": []}).verdict == "Unknown"
+    assert headline.cluster_headline(told).verdict == "NOT PROTECTED"
+    assert headline.cluster_headline(told | {"findings": []}).verdict == "Unknown"
 
 
 def test_a_cluster_with_an_older_node_is_unknown_whatever_that_sees(daemon):
     told = cluster([record("one", GUARDED), record("two", {"wwn-c": "e"}, tells=False)])
-    assert str(headline.of_cluster(told)) == "Unknown: 2 nodes (1 unknown, 1 ok)"
+    assert str(headline.cluster_headline(told)) == "Unknown: 2 nodes (1 unknown, 1 ok)"
     daemon.replies = {"status": status(), "cluster-status": told}
     assert enforcer("--socket", daemon.path, "status", "--cluster", "--check").code == 3
 
@@ -159,7 +159,7 @@ ONE_SILENT = [record("one", GUARDED), record("two", GUARDED, live=False)]
 
 @pytest.mark.parametrize("code", [code for code in CODES if code != "stranded"])
 def test_only_two_writers_keeps_a_stranded_disk_from_the_first_line_and_no_verdict_gets_milder(code):
-    line = str(headline.of_answer(status(finding(code), finding("stranded"))))
+    line = str(headline.node_headline(status(finding(code), finding("stranded"))))
     assert line.startswith(CODES[code].verdict) and ("stranded" in line) == (code != "two-writers")
 
 
@@ -193,7 +193,9 @@ def test_a_lease_that_time_has_freed_is_not_called_silent_and_its_holder_is_reti
 
 
 def test_the_row_of_a_node_without_the_package_says_so_and_no_remedy_needs_the_package(daemon):
-    lines = screen(daemon, cluster([ONE_SILENT[0], record("two", GUARDED, live=False, gate=Gate.OFF, removed=True)]))
+    lines = screen(
+        daemon, cluster([ONE_SILENT[0], record("two", GUARDED, live=False, gate=GateState.OFF, removed=True)])
+    )
     assert lines[3].split()[3:5] == ["removed", "-"] and lines[0].startswith("NOT PROTECTED")
     assert "enforcerd" not in "".join(lines) and "enforcer node retire two" in lines[-1]
 
@@ -214,9 +216,9 @@ def test_each_list_of_findings_that_is_cut_says_so(daemon):
     ("entry", "accepts"), [("peer-silent:", False), ("peer-silent: ", False), ("peer-silent : a", True)]
 )
 def test_an_empty_subject_accepts_no_node_and_blanks_do_not_count(entry, accepts):
-    assert ranked([finding("peer-silent", "a")], [entry])[0].accepted == accepts
+    assert rank_findings([finding("peer-silent", "a")], [entry])[0].accepted == accepts
 
 
-def test_a_peer_with_a_damaged_record_is_not_told_to_upgrade():
+def test_a_peer_with_a_damaged_record_is_not_advised_to_upgrade():
     (found,) = cluster([ONE_SILENT[0], replace(record("two", GUARDED, tells=False), damaged="seen/two")])["findings"]
     assert "seen/two" in found["message"] and "upgrade" not in found["remedy"]

@@ -13,8 +13,8 @@ from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.cli.views import headline
 from enforcer.health import own
-from enforcer.model.findings import ranked
-from enforcer.model.guarantee import Ready
+from enforcer.model.findings import rank_findings
+from enforcer.model.guarantee import CutReadiness
 from enforcer.util.errors import Exit
 
 STORE = {"kind": "etcd", "reachable": True}
@@ -35,7 +35,7 @@ UNSAFE = {
     "AT RISK: a disk was found in use": {"unleased": [{"message": "sda is mounted here"}]},
     "AT RISK: a path leads": {"paths_astray": [{"message": "sdb"}]},
     "AT RISK: the store is stopped": {"store": {"reachable": False, "stopped": True}},
-    "AT RISK: the settings ask for a cut": {"lost": {"revoker": Ready().revoker}},
+    "AT RISK: the settings ask for a cut": {"lost": {"revoker": CutReadiness().revoker}},
     "AT RISK: a LUN lacks": {"unreserved": [{"message": "wwn-a: no reservation is used"}]},
     "Unknown: this older enforcerd": {"guarded": None},
     "Partly protected: the policy only records for 1000 devices": {"guarded": {"enforce": 1, "audit": 1000}},
@@ -63,7 +63,11 @@ STATES = UNSAFE | SAFE
 
 
 def line(status: dict) -> str:
-    return str(headline.of_answer(status | {"findings": [each.as_json() for each in ranked(own.of_status(status))]}))
+    return str(
+        headline.node_headline(
+            status | {"findings": [each.as_json() for each in rank_findings(own.node_findings(status))]}
+        )
+    )
 
 
 @pytest.mark.parametrize("begins", STATES)
@@ -72,18 +76,18 @@ def test_each_state_has_its_line(begins: str) -> None:
     assert said.startswith(begins) and "more)" not in said
 
 
-def test_no_other_trouble_makes_an_unsafe_node_protected() -> None:
+def test_no_other_problem_makes_an_unsafe_node_protected() -> None:
     for unsafe in UNSAFE.values():
         assert not any(line(WELL | other | unsafe).startswith("Protected") for other in STATES.values())
     assert line({}).startswith("NOT PROTECTED")
 
 
-def test_the_worst_trouble_is_named_and_the_others_are_counted() -> None:
+def test_the_worst_problem_is_named_and_the_others_are_counted() -> None:
     status = WELL | {"kept": [{"resource": "wwn-a"}], "paths_astray": [{"message": "sdb"}], "enforcing": False}
     assert line(status) == "NOT PROTECTED: the gate does not enforce (+2 more)"
 
 
-def test_a_trouble_is_not_given_as_the_reason_of_a_limit() -> None:
+def test_a_problem_is_not_given_as_the_reason_of_a_limit() -> None:
     status = WELL | {"guarded": {"enforce": 1, "audit": 1}, "kernel": {"unlocked_s": 5}}
     assert line(status) == "Partly protected, and the gate is unlocked"
 
@@ -95,12 +99,12 @@ def test_each_line_fits_into_80_columns() -> None:
 def test_a_released_daemon_is_never_called_protected() -> None:
     replies = json.loads((Path(__file__).parents[3] / "compat/samples/replies.json").read_text())
     status = replies["status"]["talk"][0]["reply"] | {"enforcing": True, "warnings": []}
-    assert str(headline.of_answer(status)).startswith("Unknown")
+    assert str(headline.node_headline(status)).startswith("Unknown")
 
 
 @pytest.mark.parametrize(("pins", "begins"), [("", "Gate only: "), ("gone", "NOT PROTECTED: ")])
-def test_without_a_daemon_it_tells_whether_the_gate_is_loaded(tmp_path, monkeypatch, capsys, pins, begins) -> None:
-    monkeypatch.setattr(settings, "paths_for_repair", lambda: settings.Paths(bpffs=str(tmp_path / pins)))
+def test_without_a_daemon_it_reports_whether_the_gate_is_loaded(tmp_path, monkeypatch, capsys, pins, begins) -> None:
+    monkeypatch.setattr(settings, "paths_for_repair", lambda: settings.PathSettings(bpffs=str(tmp_path / pins)))
     assert main(["status", "--socket", str(tmp_path / "none")]) == Exit.NOT_RUNNING
     assert capsys.readouterr().out.startswith(begins)
     assert main(["status", "--json", "--socket", str(tmp_path / "none")]) == Exit.NOT_RUNNING

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.main import main
 from enforcer.cli.viewer import columns
 from tools.scaling.commands import write_log
@@ -56,6 +56,6 @@ def test_a_record_takes_few_calls(log: Path, capsys: pytest.CaptureFixture[str],
 
 def test_each_cell_of_a_column_is_quoted_and_is_no_formula() -> None:
     cells = {"=1": "'=1", "": "", "  @a": "'  @a", 'a","b': 'a","b', "a=-1": "a=-1", "x\n+1": "x\\x0a+1", "-": "'-"}
-    records = [Record.of({"node": text, "target": text}) for text in cells]
+    records = [AuditRecord.from_json({"node": text, "target": text}) for text in cells]
     written = "\n".join(columns.csv_lines(records, ["node", "target"]))
     assert list(csv.reader(io.StringIO(written))) == [[cell, cell] for cell in cells.values()]

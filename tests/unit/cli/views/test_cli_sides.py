@@ -57,7 +57,7 @@ def test_a_layer_that_did_not_answer_is_not_empty() -> None:
     assert found["disk"] == ("?", "cannot be read: no answer within 3 s") and "SCSI PR" not in found
 
 
-def test_who_reads_the_disks_of_what_is_named(
+def test_the_who_command_reads_the_disks_of_what_is_named(
     daemon: Daemon, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", "80")
@@ -77,13 +77,13 @@ def test_who_reads_the_disks_of_what_is_named(
     printed(capsys)
 
 
-def test_agreement_is_said_too(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_agreement_is_reported_too(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": {**WHO, "disagreements": []}, "layers": {"layers": [{**LAYERS, "disagreements": []}]}}
     assert main(["who", "sdb1", "--socket", str(daemon.path)]) == 0
     assert printed(capsys).endswith("all layers agree\n")
 
 
-def test_who_says_where_a_name_came_from_and_what_to_do_without_one(
+def test_the_who_command_says_where_a_name_came_from_and_what_to_do_without_one(
     daemon: Daemon, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", "300")

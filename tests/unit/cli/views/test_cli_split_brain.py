@@ -69,7 +69,7 @@ def test_the_lane_of_a_node_without_a_lease_has_its_gaps_and_its_fencing(logs):
     ],
     ids=["a failed start", "restart", "reboot", "older log", "crash", "not pinned"],
 )
-def test_no_gate_and_no_daemon_are_told_apart_with_true_times(tmp_path, notes, gaps):
+def test_no_gate_and_no_daemon_are_distinguished_with_true_times(tmp_path, notes, gaps):
     found = answer("audit", "timeline", *logged(tmp_path / "log", START, *notes))["gaps"]
     assert [(each["kind"], int(each["text"].split()[-2])) for each in found] == gaps
 

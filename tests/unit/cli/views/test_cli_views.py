@@ -66,7 +66,7 @@ def test_percentiles_are_those_of_the_records(tmp_path):
     ]
 
 
-def test_the_timeline_tells_who_held_it_and_how_each_lease_ended():
+def test_the_timeline_shows_the_holders_and_how_each_lease_ended():
     found = db(*BOTH)
     assert [(x["node"], x["resource"][-2:], x["ended"]) for x in found["leases"]] == [
         ("node-1", "p1", "given back"),
@@ -83,7 +83,7 @@ def test_a_lease_is_found_in_a_time_in_which_nothing_was_recorded():
     assert [each["node"] for each in db(*BOTH, "--since", at, "--until", at)["leases"]] == ["node-2"]
 
 
-def test_one_log_tells_of_the_holders_that_refused_its_node():
+def test_one_log_reports_the_holders_that_refused_its_node():
     assert [each["node"] for each in db("--file", ONE)["leases"]] == ["node-1", "node-2", "node-1"]
     assert answer("audit", "timeline", "--file", ONE)["without_log"] == ["node-2"]
 
@@ -127,7 +127,7 @@ def test_a_writer_that_mode_audit_let_through_is_an_overlap():
 
 
 @pytest.mark.parametrize(("by_s", "ahead"), [(600, "node-2"), (-600, "node-1")])
-def test_a_wrong_clock_is_told(tmp_path, by_s, ahead):
+def test_a_wrong_clock_is_reported(tmp_path, by_s, ahead):
     shifted = [
         {**x, **{key: later(x[key], by_s) for key in x.keys() & {"time", "since", "until"}}} for x in records(TWO)
     ]

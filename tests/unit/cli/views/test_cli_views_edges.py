@@ -130,7 +130,7 @@ def test_a_replay_of_nothing_promises_nothing(tmp_path):
 
 
 @pytest.mark.parametrize(("cut_s", "overlaps"), [(20, 0), (0, 1), (90, 1)])
-def test_a_node_that_has_cut_itself_off_may_let_go_late(ask, cut_s, overlaps):
+def test_a_node_that_has_cut_itself_off_may_release_late(ask, cut_s, overlaps):
     some = [use(10, "a", 1), note(cut_s, "a", "cut"), use(40, "b", 2), gone(10, 60, "a", 1)]
     assert ask(sorted(some, key=lambda each: each["time"]), "timeline")["luns"][0]["overlaps"] == overlaps
 

@@ -31,7 +31,7 @@ def ask(tmp_path):
 
 @pytest.mark.parametrize(("mode", "overlaps"), [("CW", 0), ("PR", 0), ("EX", 1)])
 @pytest.mark.parametrize("reason", ["", "the lease is held here, for a reader"])
-def test_the_recorded_mode_tells_whether_two_permits_overlap(ask, mode, overlaps, reason):
+def test_the_recorded_mode_decides_whether_two_permits_overlap(ask, mode, overlaps, reason):
     some = [use(at_s, node, mode=mode, reason=reason) for at_s, node in ((0, "a"), (10, "b"), (20, "a"))]
     (lun,) = ask(some, "timeline")["luns"]
     assert (lun["overlaps"], {each["mode"] for each in lun["leases"]}) == (overlaps, {mode})
@@ -52,17 +52,17 @@ def test_an_older_record_of_a_pods_raw_disk_may_be_of_a_shared_lease(ask, target
 
 
 @pytest.mark.parametrize(("mode", "overlaps"), [("CW", 0), ("EX", 1)])
-def test_an_adoption_tells_its_lease_without_words(ask, mode, overlaps):
+def test_an_adoption_identifies_its_lease_without_its_message(ask, mode, overlaps):
     first, last = (note(at_s, "a", "adopt", resources=[DB], token=1, mode=mode) for at_s in (0, 20))
     assert ask([first, use(10, "b", mode="CW"), last], "timeline")["luns"][0]["overlaps"] == overlaps
 
 
-def test_a_fencing_tells_its_boots_without_words(ask):
+def test_a_fencing_identifies_its_boots_without_its_message(ask):
     some = [use(0, "a", mode="EX"), note(10, "b", "fence-confirm", boot_ids=["z", "a"]), use(20, "b", mode="EX")]
     assert ask(some, "timeline")["luns"][0]["leases"][0]["ended"] == "fenced"
 
 
-def test_a_conflict_tells_its_resource_without_words(ask):
+def test_a_conflict_identifies_its_resource_without_its_message(ask):
     facts = {"resource": DB, "detail": "sdb is mounted"}
     some = [note(0, "a", "conflict", **facts), note(100, "a", "conflict-over", **facts), note(200, "a", "reload")]
     assert [each["text"] for each in ask(some, "timeline")["luns"][0]["events"]] == ["sdb is mounted"]

@@ -23,10 +23,10 @@ from audit_samples import (
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.views import words
 from enforcer.cli.views.words import Explanation
-from enforcer.cli.when import since
+from enforcer.cli.when import parse_time_option
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import DENIED, Effect, Source, Verdict
 from enforcer.util.errors import UsageError
@@ -47,7 +47,7 @@ def test_a_refusal_by_selinux_does_not_blame_the_daemon() -> None:
     assert "dead or late" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, "enforcerd did not answer")))
 
 
-def test_the_key_and_not_the_reason_tells_that_a_caller_may_not_ask() -> None:
+def test_the_key_and_not_the_reason_shows_that_a_caller_may_not_ask() -> None:
     assert "not allowed to ask" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, "", may_not_ask=True)))
     assert "dead or late" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, DENIED, may_not_ask=False)))
 
@@ -119,7 +119,7 @@ def test_every_source_of_a_verdict_has_its_sentence(source: Source, effect: Effe
 
 
 @pytest.mark.parametrize("kind", list(UseKind))
-def test_every_kind_of_use_has_its_words(kind: UseKind) -> None:
+def test_every_kind_of_use_has_its_description(kind: UseKind) -> None:
     seen = dataclasses.replace(view(REFUSED), kind=str(kind))
     assert "/dev/sdb1" in dict(words.explain(seen).rows)["wanted"]
 
@@ -131,10 +131,13 @@ def test_an_explanation_has_eight_to_fifteen_lines() -> None:
 
 @given(hostile, st.sampled_from(ALL))
 def test_a_hostile_name_is_never_explained_unescaped(name: str, verdict: Verdict) -> None:
-    seen = Record.of(hostile_record(name, verdict))
+    seen = AuditRecord.from_json(hostile_record(name, verdict))
     found = words.explain(seen)
     shown = [found.headline, *found.next_steps, *(said for _, said in found.rows)]
-    assert all(text.isprintable() for text in [*shown, words.what(seen), words.why(seen), words.caller(seen)])
+    assert all(
+        text.isprintable()
+        for text in [*shown, words.describe_request(seen), words.describe_reason(seen), words.describe_caller(seen)]
+    )
 
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
@@ -156,13 +159,13 @@ NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
     ],
 )
 def test_times_are_understood_as_people_type_them(typed: str, meant: datetime) -> None:
-    assert since(typed, NOW) == meant
+    assert parse_time_option(typed, NOW) == meant
 
 
 @given(st.text("0123456789:-+ hdsTZ\n٣", max_size=20))
 def test_any_other_time_is_a_usage_error(typed: str) -> None:
     with contextlib.suppress(UsageError):
-        since(typed, NOW)
+        parse_time_option(typed, NOW)
 
 
 @pytest.mark.parametrize(("guarantee", "said"), [("none", "a reader whose session"), ("cut", "its guarantee takes")])

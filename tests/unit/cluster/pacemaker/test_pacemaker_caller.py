@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.cluster.pacemaker.pacemaker_caller import NOBODY, Caller, caller
+from enforcer.cluster.pacemaker.pacemaker_caller import UNKNOWN_CALLER, PacemakerCaller, identify_caller
 
 EXECD = "/usr/lib/pacemaker/pacemaker-execd"
 AGENT, MOUNT = 30, 40
@@ -40,8 +40,8 @@ class Processes:
     def says(self, pid: int, file: str, text: bytes) -> None:
         (self.place / str(pid) / file).write_bytes(text)
 
-    def caller(self, tid: int = MOUNT) -> Caller:
-        return caller(tid, proc=self.place)
+    def caller(self, tid: int = MOUNT) -> PacemakerCaller:
+        return identify_caller(tid, proc=self.place)
 
 
 @pytest.fixture
@@ -50,51 +50,51 @@ def processes(tmp_path: Path) -> Processes:
 
 
 def test_what_an_agent_runs_is_known_with_its_resource_and_action(processes: Processes) -> None:
-    assert processes.caller() == processes.caller(AGENT) == Caller("fs", "start")
+    assert processes.caller() == processes.caller(AGENT) == PacemakerCaller("fs", "start")
 
 
 def test_an_instance_of_a_clone_is_known_by_the_name_of_its_resource(processes: Processes) -> None:
     processes.says(AGENT, "environ", b"OCF_RESOURCE_INSTANCE=fs:12\0")
-    assert processes.caller() == Caller("fs", "start")
+    assert processes.caller() == PacemakerCaller("fs", "start")
 
 
-def test_an_executor_that_was_updated_since_it_began_is_still_one(processes: Processes) -> None:
+def test_an_executor_that_was_updated_since_it_started_is_still_one(processes: Processes) -> None:
     processes.runs(20, 10, f"{EXECD} (deleted)")
-    assert processes.caller() == Caller("fs", "start")
+    assert processes.caller() == PacemakerCaller("fs", "start")
 
 
-def test_who_only_looks_like_an_agent_is_none(processes: Processes) -> None:
+def test_a_process_that_only_resembles_an_agent_is_none(processes: Processes) -> None:
     """By its environment, by the name of its parent, below a user's program, or below a container's executor."""
     processes.runs(AGENT, 1, "/usr/bin/dash", "/bin/sh", "/usr/lib/ocf/resource.d/heartbeat/Filesystem", "start")
-    assert processes.caller() == NOBODY
+    assert processes.caller() == UNKNOWN_CALLER
     processes.runs(AGENT, 20, "/usr/bin/dash", "sh", "start")
     for program, uid in (("/opt/pacemaker-execd", 0), ("/usr/bin/python3", 0), (EXECD, 1000)):
         processes.runs(20, 10, program, EXECD, uid=uid)
-        assert processes.caller() == NOBODY
+        assert processes.caller() == UNKNOWN_CALLER
     processes.runs(20, 10, EXECD)
     (processes.place / "20/root").unlink()
     (processes.place / "20/root").symlink_to(processes.place)
-    assert processes.caller() == NOBODY
+    assert processes.caller() == UNKNOWN_CALLER
 
 
 def test_what_the_executor_runs_for_no_resource_is_no_agent(processes: Processes) -> None:
     processes.says(AGENT, "environ", b"CRM_alert_kind=fencing\0")
-    assert processes.caller() == NOBODY
+    assert processes.caller() == UNKNOWN_CALLER
 
 
 @pytest.mark.parametrize("cgroup", [SESSION, "/user.slice/user-0.slice/user@0.service/app.slice/x.service"])
-def test_who_has_logged_in_acts_by_hand_but_a_cluster_started_from_a_shell_does_not(
+def test_a_logged_in_user_acts_by_hand_but_a_cluster_started_from_a_shell_does_not(
     processes: Processes, cgroup: str
 ) -> None:
     processes.runs(50, 1, "/usr/bin/mount", "mount", "/srv", cgroup=cgroup)
-    assert processes.caller(50) == Caller(by_hand=True)
+    assert processes.caller(50) == PacemakerCaller(by_hand=True)
     processes.runs(MOUNT, AGENT, "/usr/bin/mount", "mount", cgroup=cgroup)
-    assert processes.caller() == Caller("fs", "start")
+    assert processes.caller() == PacemakerCaller("fs", "start")
 
 
 def test_of_a_task_that_is_gone_nothing_is_known(processes: Processes) -> None:
-    assert processes.caller(60) == NOBODY
+    assert processes.caller(60) == UNKNOWN_CALLER
     (processes.place / str(AGENT) / "environ").unlink()
-    assert processes.caller() == NOBODY
+    assert processes.caller() == UNKNOWN_CALLER
     processes.says(MOUNT, "status", b"?")
-    assert processes.caller() == NOBODY
+    assert processes.caller() == UNKNOWN_CALLER

@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.cluster.pacemaker.pacemaker_agents import link_name
-from enforcer.cluster.pacemaker.pacemaker_configuration import Managed, read_configuration
-from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable
+from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource, read_configuration
+from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
 
 CONFIGURATION = """<configuration>
   <crm_config><cluster_property_set id="o"><nvpair id="x" name="startup-fencing" value="{startup}"/>
@@ -47,13 +47,13 @@ def test_every_device_that_a_parameter_may_come_to_name_is_managed() -> None:
     """Of all sets, whichever rule chooses between them; of templates and of sets that are lent; but not of stonith."""
     read = read_configuration(CONFIGURATION.format(startup="false").encode())
     assert read.managed == (
-        Managed("made", ("/dev/sdt",)),
-        Managed("fs", ("/dev/disk/by-uuid/12-34", "/dev/sdb1")),
-        Managed("labelled", ("/dev/disk/by-label/data",)),
-        Managed("lent", ("/dev/sdb1",)),
-        Managed("gfs", ("/dev/vg/gfs",), shareable=True),
-        Managed("vg", (), ("data",), shareable=True),
-        Managed("nfs", ("/dev/disk/by-uuid/dead",)),
+        ManagedResource("made", ("/dev/sdt",)),
+        ManagedResource("fs", ("/dev/disk/by-uuid/12-34", "/dev/sdb1")),
+        ManagedResource("labelled", ("/dev/disk/by-label/data",)),
+        ManagedResource("lent", ("/dev/sdb1",)),
+        ManagedResource("gfs", ("/dev/vg/gfs",), shareable=True),
+        ManagedResource("vg", (), ("data",), shareable=True),
+        ManagedResource("nfs", ("/dev/disk/by-uuid/dead",)),
     )
 
 
@@ -77,7 +77,7 @@ def test_startup_fencing_is_on_only_if_it_is_not_turned_off(value: str, on: bool
 def test_no_garbage_escapes_as_another_error(garbage: bytes, at: int, cut: int) -> None:
     text = CONFIGURATION.encode()
     for damaged in (garbage, text[:at] + garbage + text[at + cut :]):
-        with contextlib.suppress(Unreadable):
+        with contextlib.suppress(UnreadableOutput):
             read_configuration(damaged)
 
 
@@ -92,7 +92,7 @@ def resource(inside: str, agent: str = "Filesystem", **more: str) -> str:
     return f"<primitive id='r' class='ocf' provider='heartbeat' type='{agent}'{words}>{inside}</primitive>"
 
 
-def managed(resources: str) -> list[Managed]:
+def managed(resources: str) -> list[ManagedResource]:
     return list(
         read_configuration(f"<configuration><resources>{resources}</resources></configuration>".encode()).managed
     )
@@ -222,7 +222,7 @@ def test_each_agent_names_its_devices_in_its_own_way(
         ("SysInfo", "disks"),
     ],
 )
-def test_who_only_watches_or_reserves_disks_does_not_use_them(agent: str, name: str) -> None:
+def test_an_agent_that_only_watches_or_reserves_disks_does_not_use_them(agent: str, name: str) -> None:
     assert managed(f"<clone id='c'>{resource(parameters(**{name: '/dev/sdb /dev/sdc'}), agent)}</clone>") == []
 
 
@@ -230,7 +230,7 @@ def test_a_volume_group_is_shared_only_where_its_locks_are_the_clusters() -> Non
     for access, shareable in (("lvmlockd", True), ("clvmd", True), ("system_id", False), ("tagging", False)):
         values = {"vgname": "data", "lvname": "a", "vg_access_mode": access, "activation_mode": "shared"}
         found = managed(resource(parameters(**values), "LVM-activate"))
-        assert found == [Managed("r", (), ("data",), shareable=shareable, volumes=("data/a",))]
+        assert found == [ManagedResource("r", (), ("data",), shareable=shareable, volumes=("data/a",))]
 
 
 @given(st.text(st.characters(min_codepoint=1, max_codepoint=0x2FF), max_size=40))

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.cluster.pacemaker.pacemaker_fencing import read_fence_devices
-from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable
+from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
 
 
 def device(name: str, agent: str, **parameters: str) -> str:
@@ -52,8 +52,8 @@ OWN = device("own", "fence_our_rack")
         "</resources></configuration>",
     ],
 )
-def test_a_node_is_off_if_every_way_to_fence_it_turns_it_off(text: str) -> None:
-    assert read_fence_devices(text.encode()).doubt("ha3") == ""
+def test_a_node_is_off_if_every_fencing_method_turns_it_off(text: str) -> None:
+    assert read_fence_devices(text.encode()).why_may_run("ha3") == ""
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_a_node_is_off_if_every_way_to_fence_it_turns_it_off(text: str) -> None:
     ],
 )
 def test_otherwise_it_may_run_on_and_the_reason_names_the_agent(text: str, why: str) -> None:
-    assert why in read_fence_devices(text.encode()).doubt("ha3")
+    assert why in read_fence_devices(text.encode()).why_may_run("ha3")
 
 
 def test_parameters_count_wherever_they_stand() -> None:
@@ -97,12 +97,12 @@ def test_parameters_count_wherever_they_stand() -> None:
         '<instance_attributes id="z"><nvpair id-ref="y"/></instance_attributes></primitive>',
     ):
         text = f"<configuration><resources>{way}</resources></configuration>"
-        assert "fence_apc may" in read_fence_devices(text.encode()).doubt("ha3")
+        assert "fence_apc may" in read_fence_devices(text.encode()).why_may_run("ha3")
 
 
 def test_an_administrator_can_name_further_agents() -> None:
     text = configuration(OWN).encode()
-    assert read_fence_devices(text, ["fence_our_rack"]).doubt("ha3") == ""
+    assert read_fence_devices(text, ["fence_our_rack"]).why_may_run("ha3") == ""
 
 
 AGENTS = st.sampled_from(["fence_ipmilan", "fence_virsh", "fence_scsi", "fence_brocade", "fence_unknown"])
@@ -116,12 +116,12 @@ def test_a_node_is_never_taken_for_off_if_fabric_fencing_alone_could_have_succee
     topology = tuple(level(",".join(f"d{i}" for i in each)) for each in levels)
     power = {i for i, agent in enumerate(agents) if agent in ("fence_ipmilan", "fence_virsh")}
     ways = [set(each) for each in levels] or [{i} for i in range(len(agents))]
-    doubt = read_fence_devices(configuration(*devices, levels=topology).encode()).doubt("ha3")
+    doubt = read_fence_devices(configuration(*devices, levels=topology).encode()).why_may_run("ha3")
     assert (not doubt) == (bool(ways) and all(way & power for way in ways))
 
 
 @given(st.binary(max_size=200), st.integers(0, 900), st.integers(0, 60))
 def test_no_garbage_escapes_as_another_error(garbage: bytes, at: int, cut: int) -> None:
     text = configuration(POWER, FABRIC, levels=(level("power"),), have_watchdog="true").encode()
-    with contextlib.suppress(Unreadable):
-        read_fence_devices(text[:at] + garbage + text[at + cut :]).doubt("ha3")
+    with contextlib.suppress(UnreadableOutput):
+        read_fence_devices(text[:at] + garbage + text[at + cut :]).why_may_run("ha3")

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from test_pacemaker_view import DEV, HEALTHY, Cluster
 
-from enforcer.cluster.view import Opinion, Use
+from enforcer.cluster.view import Opinion, UseQuery
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 
 CONFIGURATION = """<configuration><resources><primitive id="fs" type="LVM-activate"><instance_attributes id="a">
 <nvpair id="b" name="vgname" value="data"/></instance_attributes></primitive></resources></configuration>"""
-USE = Use(DEV, (ResourceId("wwn-b", ("p1",)),), kind=UseKind.WRITE_OPEN)
+USE = UseQuery(DEV, (ResourceId("wwn-b", ("p1",)),), kind=UseKind.WRITE_OPEN)
 
 
 def said(cluster: Cluster, group: str | OSError, configuration: str = CONFIGURATION) -> Opinion:

@@ -10,19 +10,19 @@ from pathlib import Path
 import pytest
 
 from enforcer.cluster.pacemaker.corosync import Votes
-from enforcer.cluster.pacemaker.obstacles import obstacles
-from enforcer.cluster.pacemaker.pacemaker_caller import NOBODY, Caller
+from enforcer.cluster.pacemaker.obstacles import find_obstacles
+from enforcer.cluster.pacemaker.pacemaker_caller import UNKNOWN_CALLER, PacemakerCaller
 from enforcer.cluster.pacemaker.pacemaker_configuration import read_configuration
-from enforcer.cluster.pacemaker.pacemaker_resources import Picture
+from enforcer.cluster.pacemaker.pacemaker_resources import ClusterContext
 from enforcer.cluster.pacemaker.pacemaker_rules import decide
-from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, Member, Running
-from enforcer.cluster.view import Site, Stance, Tool, Use
+from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode, ResourceInstance
+from enforcer.cluster.view import OpinionKind, ResolvedDevice, StorageTool, UseQuery
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 
 SAMPLES = Path(__file__).with_name("guides")
 ON_SQLITE = ("system_id", "tagging", "nfs", "crypt", "iscsi", "drbd", "gfs2", "gfs2-luks")
-MEMBERS = tuple(Member(f"node-{n}", str(n), True, False, False, False, False, True) for n in (1, 2))
-HAND = Caller(by_hand=True)
+MEMBERS = tuple(PacemakerNode(f"node-{n}", str(n), True, False, False, False, False, True) for n in (1, 2))
+HAND = PacemakerCaller(by_hand=True)
 
 
 def cib(name):
@@ -39,18 +39,21 @@ def calls(name, action=None, **wanted):
     for call in map(json.loads, (SAMPLES / f"{name}.jsonl").read_text().splitlines()):
         if action not in (None, call["agent"][1]) or any(call[key] != value for key, value in wanted.items()):
             continue
-        running = (Running(x, role, True, False, False, tuple(nodes), many) for x, role, nodes, many in call["running"])
-        picture = Picture(
+        running = (
+            ResourceInstance(x, role, True, False, False, tuple(nodes), many)
+            for x, role, nodes, many in call["running"]
+        )
+        picture = ClusterContext(
             Votes(int(call["node"][-1]), True, True, 2, 2),
             ClusterState(True, True, False, MEMBERS, tuple(running)),
             cib(name),
-            {path: Site(*place(words)) for path, words in call["sites"].items()}.get,
+            {path: ResolvedDevice(*place(words)) for path, words in call["sites"].items()}.get,
             False,
-            Caller(*call["agent"]),
+            PacemakerCaller(*call["agent"]),
             frozenset(call["groups"]),
         )
-        use = Use(*place(call["place"]), tuple(call["aliases"]), UseKind(call["kind"]), is_disk=call["is_disk"])
-        found.append((picture, replace(use, tool=call["tool"] and Tool(call["tool"]), leased=call["leased"])))
+        use = UseQuery(*place(call["place"]), tuple(call["aliases"]), UseKind(call["kind"]), is_disk=call["is_disk"])
+        found.append((picture, replace(use, tool=call["tool"] and StorageTool(call["tool"]), leased=call["leased"])))
     assert found
     return found
 
@@ -75,7 +78,7 @@ def in_maintenance(picture):
 @pytest.mark.parametrize("name", ON_SQLITE)
 def test_each_request_of_a_start_needs_no_shared_store_and_is_refused_to_a_person(name):
     for picture, use in calls(name, "start", leased=False):
-        assert decide(picture, use).stance is Stance.VOUCHES, use
+        assert decide(picture, use).kind is OpinionKind.VOUCHES, use
         assert decide(replace(on_the_standby(picture), caller=HAND), use).objects, use
 
 
@@ -84,7 +87,7 @@ def test_each_request_of_a_start_needs_no_shared_store_and_is_refused_to_a_perso
 def test_at_shutdown_the_stop_removes_its_tag_unless_another_node_could_start_unfenced(stonith, quorate):
     for picture, use in calls("tagging", "stop"):
         state, votes = replace(picture.state, leaving=True, stonith=stonith), replace(picture.votes, quorate=quorate)
-        vouches = decide(replace(picture, state=state, votes=votes), use).stance is Stance.VOUCHES
+        vouches = decide(replace(picture, state=state, votes=votes), use).kind is OpinionKind.VOUCHES
         assert vouches is (stonith or quorate)
 
 
@@ -93,7 +96,7 @@ def test_at_shutdown_the_stop_removes_its_tag_unless_another_node_could_start_un
 def test_lvm_works_on_a_group_only_while_it_is_active_here(name, program):
     for recorded, use in calls(name, program=program, tool="LVM"):
         picture = replace(recorded, caller=HAND)
-        assert decide(picture, use).stance is decide(in_maintenance(picture), use).stance is Stance.VOUCHES
+        assert decide(picture, use).kind is decide(in_maintenance(picture), use).kind is OpinionKind.VOUCHES
         assert decide(picture, replace(use, tool=None)).objects
         assert decide(replace(picture, active_groups=frozenset()), use).objects
         assert decide(with_all(picture, role="Stopping"), use).objects
@@ -110,13 +113,13 @@ def test_lvm_activates_no_volume_that_the_stop_of_the_resource_would_leave():
 def test_under_a_lease_no_tool_passes_on_the_standby_and_no_agent_of_another_resource():
     picture, mount = calls("crypt", "start", kind="mount")[0]
     raw = replace(mount, kind=UseKind.WRITE_OPEN, leased=True)
-    assert decide(on_the_standby(started(picture)), replace(raw, tool=Tool.OTHER)).objects
-    assert decide(started(picture, Caller("backup", "start")), raw).objects
-    assert not decide(started(picture, Caller("fs", "monitor")), raw).objects
+    assert decide(on_the_standby(started(picture)), replace(raw, tool=StorageTool.OTHER)).objects
+    assert decide(started(picture, PacemakerCaller("backup", "start")), raw).objects
+    assert not decide(started(picture, PacemakerCaller("fs", "monitor")), raw).objects
 
 
 @pytest.mark.parametrize("leased", [False, True])
-@pytest.mark.parametrize("who", [HAND, NOBODY], ids=["a person", "a service"])
+@pytest.mark.parametrize("who", [HAND, UNKNOWN_CALLER], ids=["a person", "a service"])
 @pytest.mark.parametrize(
     ("name", "program"),
     [
@@ -131,7 +134,7 @@ def test_a_raw_open_of_a_filesystem_or_its_disk_is_refused_on_the_active_node(na
     picture, use = calls(name, "start", program=program)[0]
     raw = replace(use, kind=UseKind.WRITE_OPEN, tool=None, leased=leased)
     assert decide(started(picture, who), raw).objects and decide(in_maintenance(started(picture, who)), raw).objects
-    assert decide(started(picture, who), replace(raw, tool=Tool.OTHER)).objects is not leased
+    assert decide(started(picture, who), replace(raw, tool=StorageTool.OTHER)).objects is not leased
 
 
 @pytest.mark.parametrize("leased", [False, True])
@@ -151,7 +154,7 @@ def test_the_header_of_luks_is_changed_only_where_no_clone_has_it_unlocked(name,
 def test_cryptsetup_resizes_the_map_of_the_resource_and_creates_no_other():
     _, table = calls("crypt", "start", kind="dm-load")[0]
     picture, mount = calls("crypt", "start", kind="mount")[0]
-    assert decide(started(picture), replace(table, reloads=mount.dev)).stance is Stance.VOUCHES
+    assert decide(started(picture), replace(table, reloads=mount.dev)).kind is OpinionKind.VOUCHES
     assert decide(started(picture), replace(table, reloads=DevNum(253, 99))).objects
 
 
@@ -164,25 +167,25 @@ def test_only_a_group_under_lvmlockd_is_leased_by_volume(name, by_volume):
 
 def test_a_clone_of_md_has_an_obstacle_with_any_store():
     cloned = read_configuration((SAMPLES / "md.xml").read_bytes().replace(b"group", b"clone"))
-    assert "second node" in next(obstacles(cloned.managed, lease_store=True)).sentence
+    assert "second node" in next(find_obstacles(cloned.managed, lease_store=True)).sentence
 
 
 @pytest.mark.parametrize(("lease_store", "named"), [(False, {"md", "nvmet-lun"}), (True, {"nvmet-lun"})])
 def test_only_the_clusters_that_would_not_start_have_an_obstacle(lease_store, named):
     names = (*ON_SQLITE, "md", "nvmet-lun")
-    assert {name for name in names if [*obstacles(cib(name).managed, lease_store=lease_store)]} == named
+    assert {name for name in names if [*find_obstacles(cib(name).managed, lease_store=lease_store)]} == named
 
 
-def test_a_node_that_has_never_seen_its_peer_stops_nothing_on_its_own_word():
+def test_a_node_that_has_never_seen_its_peer_stops_nothing_on_its_own_evidence():
     picture, use = calls("tagging", "stop")[0]
     members = tuple(
         x if x == picture.me else replace(x, online=False, unclean=True, expected_up=False) for x in MEMBERS
     )
-    assert decide(replace(picture, state=replace(picture.state, members=members)), use).stance is Stance.NO_OBJECTION
+    assert decide(replace(picture, state=replace(picture.state, members=members)), use).kind is OpinionKind.NO_OBJECTION
 
 
 def test_only_an_objection_that_ends_by_itself_is_worth_a_wait():
     picture, use = calls("system_id", "start", kind="mount")[0]
     assert decide(replace(picture, votes=replace(picture.votes, quorate=False)), use).may_pass
     assert not decide(replace(picture, state=replace(picture.state, leaving=True)), use).may_pass
-    assert not decide(started(picture, Caller("other", "stop")), use).may_pass
+    assert not decide(started(picture, PacemakerCaller("other", "stop")), use).may_pass

@@ -10,10 +10,10 @@ import pytest
 from test_pacemaker_node_uses import calls, with_peer
 
 from enforcer.cluster.pacemaker import leftover_notes, leftovers
-from enforcer.cluster.pacemaker.leftovers import Standing
-from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, Managed
-from enforcer.cluster.pacemaker.pacemaker_state import Running
-from enforcer.cluster.view import Opinion, Site, Stance
+from enforcer.cluster.pacemaker.leftovers import ResourceStatus
+from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, ManagedResource
+from enforcer.cluster.pacemaker.pacemaker_state import ResourceInstance
+from enforcer.cluster.view import Opinion, OpinionKind, ResolvedDevice
 from enforcer.model.disks.resource import ResourceId
 
 CIB = """<cib><configuration><crm_config>{cluster}</crm_config>
@@ -41,7 +41,7 @@ class Notes:
 
     def holds_up(self, picture, use, after_s=0):
         self.now_s += after_s
-        opinion = asyncio.run(self._wait.added_to(Opinion(Stance.VOUCHES, ""), picture, use))
+        opinion = asyncio.run(self._wait.amend(Opinion(OpinionKind.VOUCHES, ""), picture, use))
         return opinion.objects and opinion.may_pass
 
 
@@ -71,35 +71,41 @@ def test_a_note_holds_up_no_other_disk_and_nothing_while_all_nodes_stay(monkeypa
         ("other", "is-managed", "false", False),
     ],
 )
-def test_the_stored_cib_tells_whether_a_resource_was_left_alone(tmp_path, place, name, value, is_left_alone):
+def test_the_stored_cib_shows_whether_a_resource_was_left_alone(tmp_path, place, name, value, is_left_alone):
     (tmp_path / STORED).parent.mkdir(parents=True)
     (tmp_path / STORED).write_text(CIB.format(**PLACES | {place: f'<nvpair name="{name}" value="{value}"/>'}))
-    assert leftovers.was_left_alone(tmp_path, "fs", "ha1") == is_left_alone
+    assert leftovers.was_unmanaged(tmp_path, "fs", "ha1") == is_left_alone
 
 
 @pytest.mark.parametrize(
     ("agent", "role", "is_managed", "standing"),
     [
-        ("iSCSILogicalUnit", "Started", True, Standing.ACTIVE),
-        ("iSCSILogicalUnit", "Started", False, Standing.LEFT_ALONE),
-        ("Filesystem", "Started", False, Standing.LEFT_ALONE),
-        ("iSCSILogicalUnit", "Stopped", False, Standing.STOPPED),
-        ("crypt", "Started", False, Standing.STOPPED),
+        ("iSCSILogicalUnit", "Started", True, ResourceStatus.ACTIVE),
+        ("iSCSILogicalUnit", "Started", False, ResourceStatus.LEFT_ALONE),
+        ("Filesystem", "Started", False, ResourceStatus.LEFT_ALONE),
+        ("iSCSILogicalUnit", "Stopped", False, ResourceStatus.STOPPED),
+        ("crypt", "Started", False, ResourceStatus.STOPPED),
     ],
 )
 def test_a_stopped_filesystem_leaves_its_device_to_another_resource_that_uses_it(agent, role, is_managed, standing):
     picture, use = calls("system_id", "start")[-1]
     nodes = (picture.me.name,) if role == "Started" else ()
-    running = Running("fs", "Stopped", True, False, False, ()), Running("other", role, is_managed, False, False, nodes)
-    managed = Managed("other", ("/dev/x",), shareable=True, agent=agent), Managed("fs", ("/dev/x",), agent="Filesystem")
+    running = (
+        ResourceInstance("fs", "Stopped", True, False, False, ()),
+        ResourceInstance("other", role, is_managed, False, False, nodes),
+    )
+    managed = (
+        ManagedResource("other", ("/dev/x",), shareable=True, agent=agent),
+        ManagedResource("fs", ("/dev/x",), agent="Filesystem"),
+    )
 
     def found(*resources):
         state, configuration = (
             replace(picture.state, running=running),
             replace(picture.configuration, managed=resources),
         )
-        site = Site(use.dev, use.resources)
+        site = ResolvedDevice(use.dev, use.resources)
         return leftovers.filesystems(replace(picture, state=state, configuration=configuration, locate=lambda _: site))
 
-    assert found(*managed).by_device == {use.dev: (standing, "fs" if standing is Standing.STOPPED else "other")}
+    assert found(*managed).by_device == {use.dev: (standing, "fs" if standing is ResourceStatus.STOPPED else "other")}
     assert not found(managed[0]).by_device

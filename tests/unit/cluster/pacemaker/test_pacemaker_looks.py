@@ -10,12 +10,12 @@ import pytest
 from test_pacemaker_view import CONFIGURATION, USE, WHOLE, Cluster
 
 from enforcer.cluster.pacemaker import pacemaker
-from enforcer.cluster.pacemaker.pacemaker_caller import Caller
-from enforcer.cluster.view import Use
+from enforcer.cluster.pacemaker.pacemaker_caller import PacemakerCaller
+from enforcer.cluster.view import UseQuery
 from enforcer.model.disks.resource import DevNum, UseKind
 
-START = Caller("other", "start", pid=70)
-UNMANAGED = Use(DevNum(8, 99), (), tid=1)
+START = PacemakerCaller("other", "start", pid=70)
+UNMANAGED = UseQuery(DevNum(8, 99), (), tid=1)
 RAW = replace(USE, kind=UseKind.WRITE_OPEN, leased=True, tid=1)
 
 
@@ -23,7 +23,7 @@ RAW = replace(USE, kind=UseKind.WRITE_OPEN, leased=True, tid=1)
 def cluster(tmp_path, monkeypatch):
     made = Cluster(tmp_path, monkeypatch)
     made.who = START
-    monkeypatch.setattr(pacemaker, "caller", lambda _tid: made.who)
+    monkeypatch.setattr(pacemaker, "identify_caller", lambda _tid: made.who)
     view = made.view()
     with asyncio.Runner() as runner:
         made.objects = lambda use: runner.run(view.opinion(use)).objects
@@ -32,7 +32,7 @@ def cluster(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("change", ["agent", "votes", "time"])
-def test_a_start_needs_one_look_until_something_changes(cluster, monkeypatch, change):
+def test_a_start_needs_one_read_until_something_changes(cluster, monkeypatch, change):
     assert not cluster.objects(UNMANAGED)
     cluster.says("crm_mon", "")
     assert not cluster.objects(UNMANAGED)
@@ -46,7 +46,7 @@ def test_a_start_needs_one_look_until_something_changes(cluster, monkeypatch, ch
     assert cluster.objects(UNMANAGED)
 
 
-@pytest.mark.parametrize(("who", "use"), [(START, replace(USE, tid=1)), (Caller(by_hand=True), RAW)])
+@pytest.mark.parametrize(("who", "use"), [(START, replace(USE, tid=1)), (PacemakerCaller(by_hand=True), RAW)])
 def test_a_refusal_ends_as_soon_as_its_resource_has_gone(cluster, who, use):
     cluster.who = who
     assert cluster.objects(use)
@@ -55,13 +55,13 @@ def test_a_refusal_ends_as_soon_as_its_resource_has_gone(cluster, who, use):
 
 
 def test_a_silent_pacemaker_refuses_no_open_under_a_lease(cluster):
-    cluster.who = Caller(by_hand=True)
+    cluster.who = PacemakerCaller(by_hand=True)
     cluster.says("crm_mon", "")
     assert not cluster.objects(RAW) and cluster.objects(replace(RAW, leased=False))
 
 
 @pytest.mark.parametrize("action", ["start", "stop", "monitor"])
-def test_the_opinion_tells_of_a_start_or_stop_also_if_pacemaker_is_silent(cluster, action):
+def test_the_opinion_reports_a_start_or_stop_also_if_pacemaker_is_silent(cluster, action):
     cluster.who = replace(START, action=action)
     cluster.says("crm_mon", "")
     assert cluster.opinion(UNMANAGED).is_for_agent is (action != "monitor")

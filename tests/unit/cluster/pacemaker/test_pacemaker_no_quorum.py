@@ -14,10 +14,10 @@ from test_pacemaker_view import cluster as cluster
 
 from enforcer.cluster.pacemaker.corosync import Votes
 from enforcer.cluster.pacemaker.pacemaker_configuration import read_configuration
-from enforcer.cluster.pacemaker.pacemaker_resources import Picture
-from enforcer.cluster.pacemaker.pacemaker_rules import decide, is_quorum_waived, membership
+from enforcer.cluster.pacemaker.pacemaker_resources import ClusterContext
+from enforcer.cluster.pacemaker.pacemaker_rules import decide, is_quorum_waived, membership_objection
 from enforcer.cluster.pacemaker.pacemaker_state import ignores_quorum, read_state
-from enforcer.cluster.view import Fencing, Quorum, Stance
+from enforcer.cluster.view import FencingEvent, OpinionKind, Quorum
 
 ALONE = Votes(1, quorate=False, two_node=False, total=1, expected=2)
 SURVIVOR = having(
@@ -39,22 +39,22 @@ REFUSED = {
     "nor of a second cut": (having(SURVIVOR, members=(member(1), member(2))), NO_QUORUM),
     "lost": (having(SURVIVOR, members=(member(1), member(2, **LOST))), NOT_FENCED),
     "never seen": (having(SURVIVOR, members=(member(1), member(2, unclean=True, **GONE))), NOT_FENCED),
-    "being fenced": (having(SURVIVOR, fencings=(Fencing("ha2", "k", done=False),)), NOT_FENCED),
+    "being fenced": (having(SURVIVOR, fencings=(FencingEvent("ha2", "k", done=False),)), NOT_FENCED),
 }
 
 
 @pytest.mark.parametrize("lease_store", [True, False])
 def test_the_survivor_of_a_fencing_starts_its_resource(lease_store: bool) -> None:
-    assert decide(replace(SURVIVOR, lease_store=lease_store), ON_PART).stance is Stance.VOUCHES
+    assert decide(replace(SURVIVOR, lease_store=lease_store), ON_PART).kind is OpinionKind.VOUCHES
 
 
 @pytest.mark.parametrize("lease_store", [True, False])
 @pytest.mark.parametrize(("picture", "reason"), REFUSED.values(), ids=REFUSED)
-def test_in_any_doubt_the_start_is_refused_and_waits(picture: Picture, reason: str, lease_store: bool) -> None:
+def test_when_uncertain_the_start_is_refused_and_waits(picture: ClusterContext, reason: str, lease_store: bool) -> None:
     picture = replace(picture, lease_store=lease_store)
     opinion = decide(picture, ON_PART)
-    assert (opinion.stance, opinion.reason, opinion.may_pass) == (Stance.OBJECTS, reason, True)
-    assert membership(picture, member(1)) == opinion and not is_quorum_waived(picture)
+    assert (opinion.kind, opinion.reason, opinion.may_pass) == (OpinionKind.OBJECTS, reason, True)
+    assert membership_objection(picture, member(1)) == opinion and not is_quorum_waived(picture)
 
 
 def test_a_remote_node_is_online_without_a_vote() -> None:
@@ -89,12 +89,12 @@ def test_startup_fencing_is_on_only_if_no_set_can_switch_it_off(pairs: str, is_o
     assert read_configuration(text.encode()).startup_fencing is is_on
 
 
-def test_status_and_fencing_on_demand_hear_of_the_waiver(cluster: Cluster) -> None:
+def test_status_and_fencing_on_demand_learn_of_the_waiver(cluster: Cluster) -> None:
     def told(peer: str) -> tuple[Quorum, Quorum, str]:
         text = HEALTHY.replace('with_quorum="true"', 'with_quorum="false"').replace('"stop"', '"ignore"')
         cluster.says("crm_mon", text.replace(NODE.format(n=2), peer))
         health = asyncio.run(cluster.view().health())
-        return asyncio.run(cluster.view().quorum()), health.quorum, health.said
+        return asyncio.run(cluster.view().quorum()), health.quorum, health.summary
 
     cluster.votes = ALONE
     lost = NODE.format(n=2).replace('online="true"', 'online="false"')

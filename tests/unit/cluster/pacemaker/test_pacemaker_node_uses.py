@@ -15,12 +15,12 @@ from test_pacemaker_view import HEALTHY, USE, WHOLE, Cluster
 
 from enforcer.cluster.pacemaker import pacemaker, published_uses
 from enforcer.cluster.pacemaker.node_uses import decode, encode
-from enforcer.cluster.pacemaker.pacemaker_caller import NOBODY, Caller
+from enforcer.cluster.pacemaker.pacemaker_caller import UNKNOWN_CALLER, PacemakerCaller
 from enforcer.cluster.pacemaker.pacemaker_rules import decide
 from enforcer.cluster.pacemaker.pacemaker_state import read_state
-from enforcer.cluster.pacemaker.published_uses import MayBeOver, PublishedUses
-from enforcer.cluster.pacemaker.uses_elsewhere import needs_store, with_way_by_hand
-from enforcer.cluster.view import Opinion, Stance
+from enforcer.cluster.pacemaker.published_uses import PublishedUses, TransientObjection
+from enforcer.cluster.pacemaker.uses_elsewhere import needs_store, with_manual_advice
+from enforcer.cluster.view import Opinion, OpinionKind
 from enforcer.model.disks.resource import ResourceId
 
 WORD = st.text(st.characters(codec="utf-8", exclude_characters="/"), min_size=1)
@@ -40,14 +40,14 @@ class Told:
     """Stands for the attribute."""
 
     def __init__(self, uses):
-        self.now, self.limits, self._published = uses, [], PublishedUses(self)
+        self.snapshot, self.limits, self._published = uses, [], PublishedUses(self)
 
-    async def uses(self, limit_s):
+    async def posted_conflicts(self, limit_s):
         self.limits.append(limit_s)
-        return self.now
+        return self.snapshot
 
     def objection(self, picture, use):
-        opinion = asyncio.run(self._published.added_to(Opinion(Stance.VOUCHES, ""), picture, use))
+        opinion = asyncio.run(self._published.amend(Opinion(OpinionKind.VOUCHES, ""), picture, use))
         return opinion if opinion.objects else None
 
 
@@ -56,7 +56,7 @@ def objection(picture, use, uses):
 
 
 @given(RESOURCES)
-def test_a_value_gives_back_its_resources_and_needs_no_quoting(resources):
+def test_a_value_decodes_to_its_resources_and_needs_no_quoting(resources):
     value = encode("0a", resources)
     assert decode(value) == resources and not set(value) & set(" \"'<>&\\=\n")
 
@@ -99,7 +99,7 @@ def test_an_exclusive_volume_of_lvmlockd_is_activated_beside_the_other_nodes_vol
 @pytest.mark.parametrize(("role", "is_refused"), [("Starting", True), ("Migrating", False), ("Started", False)])
 def test_a_start_by_systemd_is_known_by_the_role(role, is_refused):
     picture, use = calls("system_id", "start", kind="mount")[0]
-    picture = replace(with_all(picture, role=role, nodes=(picture.me.name,)), caller=NOBODY)
+    picture = replace(with_all(picture, role=role, nodes=(picture.me.name,)), caller=UNKNOWN_CALLER)
     assert bool(objection(picture, use, {peer(picture).name: frozenset(use.resources)})) is is_refused
 
 
@@ -118,35 +118,35 @@ def test_a_value_that_vanishes_under_a_waiting_start_still_counts_until_its_node
     picture, use = calls("system_id", "start", kind="mount")[0]
     told = Told({peer(picture).name: frozenset(use.resources)})
     assert told.objection(picture, use)
-    told.now = {}
+    told.snapshot = {}
     assert told.objection(picture, use)
     assert not told.objection(replace(picture, caller=replace(picture.caller, pid=99)), use), "the next start is free"
-    told.now = {peer(picture).name: frozenset()} if end == "new value" else {}
+    told.snapshot = {peer(picture).name: frozenset()} if end == "new value" else {}
     assert not told.objection(with_peer(picture, online=end != "offline"), use)
 
 
-def test_only_the_first_seconds_of_a_start_wait_for_news_and_no_read_takes_all_of_the_callers_time(monkeypatch):
+def test_only_the_first_seconds_of_a_start_wait_for_updates_and_no_read_takes_all_of_the_callers_time(monkeypatch):
     picture, use = calls("system_id", "start", kind="mount")[0]
     told = Told({peer(picture).name: frozenset(use.resources)})
-    assert isinstance(told.objection(picture, use), MayBeOver)
+    assert isinstance(told.objection(picture, use), TransientObjection)
     later_ns = published_uses.boot_ns() + 10 * 10**9
     monkeypatch.setattr(published_uses, "boot_ns", lambda: later_ns)
     assert type(told.objection(picture, replace(use, budget_s=2))) is Opinion and told.limits[-1] < 2
 
 
 @pytest.mark.parametrize("maintenance", [False, True])
-def test_the_way_by_hand_is_named_only_if_the_other_node_says_that_it_does_not_use_the_disk(maintenance):
+def test_the_manual_remedy_is_named_only_if_the_other_node_says_that_it_does_not_use_the_disk(maintenance):
     picture, use = calls("system_id", "start", kind="mount")[0]
     picture = replace(with_all(picture, role="Stopped", nodes=()), caller=HAND)
     picture = in_maintenance(picture) if maintenance else picture
     refusal, name = decide(picture, use), peer(picture).name
     assert refusal.objects and needs_store(picture, use, refusal)
-    assert "enforcer off" in with_way_by_hand(picture, use, refusal, {name: frozenset()}).remedy
-    assert with_way_by_hand(picture, use, refusal, {}) == refusal
+    assert "enforcer off" in with_manual_advice(picture, use, refusal, {name: frozenset()}).remedy
+    assert with_manual_advice(picture, use, refusal, {}) == refusal
     assert (
-        f"make sure that {name} is off" in with_way_by_hand(with_peer(picture, online=False), use, refusal, {}).remedy
+        f"make sure that {name} is off" in with_manual_advice(with_peer(picture, online=False), use, refusal, {}).remedy
     )
-    remedy = with_way_by_hand(picture, use, refusal, {name: frozenset(use.resources)}).remedy
+    remedy = with_manual_advice(picture, use, refusal, {name: frozenset(use.resources)}).remedy
     assert remedy.startswith(f"{name} uses") and "enforcer off" not in remedy
 
 
@@ -155,8 +155,8 @@ class OnSqlite(Cluster):
 
     def __init__(self, place, monkeypatch):
         super().__init__(place, monkeypatch)
-        monkeypatch.setattr(published_uses, "_ANSWER_S", LONG_S)
-        monkeypatch.setattr(pacemaker, "caller", lambda _tid: Caller("fs", "start", pid=70))
+        monkeypatch.setattr(published_uses, "_TIMEOUT_S", LONG_S)
+        monkeypatch.setattr(pacemaker, "identify_caller", lambda _tid: PacemakerCaller("fs", "start", pid=70))
         self.says(
             "crm_mon", HEALTHY.replace('role="Started"', 'role="Starting"').replace('"ha1" id="1"/>', '"ha2" id="2"/>')
         )
@@ -171,7 +171,7 @@ class OnSqlite(Cluster):
             view = self.view()
             view._lease_store = False
             try:
-                return [(await view.opinion(replace(USE, tid=1, **more))).stance for _ in range(count)]
+                return [(await view.opinion(replace(USE, tid=1, **more))).kind for _ in range(count)]
             finally:
                 await view.close()
 
@@ -184,30 +184,34 @@ def cluster(tmp_path, monkeypatch):
 
 
 def test_only_a_readable_value_refuses(cluster):
-    assert cluster.stances() == [Stance.VOUCHES]  # the program is missing
-    for value, stance in (("", Stance.VOUCHES), ("9:0a:wwn-b", Stance.VOUCHES), ("1:0a:wwn-b", Stance.OBJECTS)):
+    assert cluster.stances() == [OpinionKind.VOUCHES]  # the program is missing
+    for value, stance in (
+        ("", OpinionKind.VOUCHES),
+        ("9:0a:wwn-b", OpinionKind.VOUCHES),
+        ("1:0a:wwn-b", OpinionKind.OBJECTS),
+    ):
         cluster.publishes(value)
         assert cluster.stances() == [stance]
 
 
-def test_a_start_waits_for_the_news_that_the_use_has_ended_without_reading_pacemaker_again(cluster):
+def test_a_start_waits_for_the_update_that_the_use_has_ended_without_reading_pacemaker_again(cluster):
     cluster.publishes(
         "1:0a:wwn-b", last=f"/bin/sed -i s/wwn-b// {cluster.place}/attrd_updater.xml; : > {cluster.place}/crm_mon.xml"
     )
-    assert cluster.stances(budget_s=60) == [Stance.VOUCHES]
+    assert cluster.stances(budget_s=60) == [OpinionKind.VOUCHES]
 
 
-def test_a_start_goes_on_at_once_if_the_old_node_leaves_in_good_order_before_it_tells_of_its_stop(cluster, monkeypatch):
-    monkeypatch.setattr(published_uses, "_TOLD_S", 10 * LONG_S)
+def test_a_start_goes_on_at_once_if_the_old_node_leaves_cleanly_before_it_reports_its_stop(cluster, monkeypatch):
+    monkeypatch.setattr(published_uses, "_PUBLISH_DELAY_S", 10 * LONG_S)
     place, state = cluster.place, (cluster.place / "crm_mon.xml").read_text()
     left = state.replace('online="true"', 'online="false"', 1).replace('expected_up="true"', 'expected_up="false"', 1)
     (place / "left.xml").write_text(left)
     cluster.publishes("1:0a:wwn-b", last=f": > {place}/attrd_updater.xml; /bin/cp {place}/left.xml {place}/crm_mon.xml")
-    assert cluster.stances(budget_s=14) == [Stance.VOUCHES]  # less than the time for which a look is kept
+    assert cluster.stances(budget_s=14) == [OpinionKind.VOUCHES]  # less than the time for which a look is kept
 
 
 @pytest.mark.parametrize("leased", [False, True])
 def test_one_read_serves_all_requests_of_a_start(cluster, leased):
     cluster.publishes("1:0a:", first=f"echo >> {cluster.place}/reads")
-    assert Stance.OBJECTS not in cluster.stances(3, leased=leased)
+    assert OpinionKind.OBJECTS not in cluster.stances(3, leased=leased)
     assert (cluster.place / "reads").read_text() == "\n"

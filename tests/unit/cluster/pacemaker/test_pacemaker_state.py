@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.cluster.pacemaker.pacemaker_state import instant, read_state
-from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable
+from enforcer.cluster.pacemaker.pacemaker_state import parse_time, read_state
+from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
 
 NODE = (
     '<node name="ha{n}" id="{n}" online="true" standby="false" standby_onfail="false" maintenance="false" '
@@ -115,12 +115,12 @@ def test_each_version_of_pacemaker_is_read_alike(form: tuple[str, ...]) -> None:
     ],
 )
 def test_a_version_that_should_say_it_and_does_not_is_unreadable(text: str, why: str) -> None:
-    with pytest.raises(Unreadable) as raised:
+    with pytest.raises(UnreadableOutput) as raised:
         read_state(text.encode())
     assert why in str(raised.value)
 
 
-def test_fencing_is_enabled_only_if_all_words_for_it_say_so() -> None:
+def test_fencing_is_enabled_only_if_all_its_attributes_say_so() -> None:
     text = printed_by("2.42", ' pacemakerd-state="running"', 'fencing-enabled="false" stonith-enabled="true"')
     assert not read_state(text.encode()).stonith
 
@@ -143,22 +143,22 @@ def test_a_pacemaker_that_shuts_down_still_knows_the_cluster() -> None:
     ],
 )
 def test_a_time_is_the_same_instant_in_every_zone_and_form(text: str) -> None:
-    assert instant(text) == 1797554082
+    assert parse_time(text) == 1797554082
 
 
 @given(st.text(max_size=40) | st.from_regex(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9]{2}:[0-9]{2}:[0-9]{2} ?[+-]?[0-9:]{0,6}"))
 def test_a_time_that_cannot_be_read_is_none(text: str) -> None:
-    found = instant(text)
+    found = parse_time(text)
     assert found is None or isinstance(found, float)
 
 
 @pytest.mark.parametrize("word", WORDS)
-def test_a_word_that_is_missing_or_strange_makes_it_unreadable(word: str) -> None:
+def test_a_value_that_is_missing_or_strange_makes_it_unreadable(word: str) -> None:
     """A "no" that nobody said would permit."""
     key = word.partition("=")[0]
     for instead in ("", f'{key}=""', f'{key}="perhaps"'):
         assert word in STATE
-        with pytest.raises(Unreadable):
+        with pytest.raises(UnreadableOutput):
             read_state(STATE.replace(word, instead, 1).encode())
 
 
@@ -166,7 +166,7 @@ def test_a_word_that_is_missing_or_strange_makes_it_unreadable(word: str) -> Non
 def test_a_part_that_is_missing_makes_it_unreadable(part: str) -> None:
     damaged = STATE.replace(f"<{part}", f"<other-{part}").replace(f"</{part}", f"</other-{part}")
     assert damaged != STATE
-    with pytest.raises(Unreadable):
+    with pytest.raises(UnreadableOutput):
         read_state(damaged.encode())
 
 
@@ -189,7 +189,7 @@ def test_a_part_that_is_missing_makes_it_unreadable(part: str) -> None:
     ],
 )
 def test_what_pacemaker_does_not_know_is_unreadable_and_says_why(text: str, why: str) -> None:
-    with pytest.raises(Unreadable, match=why):
+    with pytest.raises(UnreadableOutput, match=why):
         read_state(text.encode())
 
 
@@ -197,5 +197,5 @@ def test_what_pacemaker_does_not_know_is_unreadable_and_says_why(text: str, why:
 def test_no_garbage_escapes_as_another_error(garbage: bytes, at: int, cut: int) -> None:
     text = STATE.encode()
     for damaged in (garbage, text[:at] + garbage + text[at + cut :]):
-        with contextlib.suppress(Unreadable):
+        with contextlib.suppress(UnreadableOutput):
             read_state(damaged)

@@ -18,7 +18,7 @@ from test_pacemaker_state import STATE
 from enforcer.cluster.pacemaker import corosync, pacemaker
 from enforcer.cluster.pacemaker.corosync import Corosync, Votes
 from enforcer.cluster.pacemaker.pacemaker import PacemakerView
-from enforcer.cluster.view import Fencing, Opinion, Quorum, Site, Stance, Use
+from enforcer.cluster.view import FencingEvent, Opinion, OpinionKind, Quorum, ResolvedDevice, UseQuery
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.pacemaker import pacemaker_view
@@ -26,13 +26,13 @@ from tools.rig.pacemaker import pacemaker_view
 CONFIGURATION = """<configuration><resources><primitive id="fs"><instance_attributes id="a">
 <nvpair id="b" name="device" value="/dev/sdb1"/></instance_attributes></primitive></resources></configuration>"""
 DEV = DevNum(8, 17)
-USE = Use(DEV, (ResourceId("wwn-b", ("p1",)),))
+USE = UseQuery(DEV, (ResourceId("wwn-b", ("p1",)),))
 WHOLE = Votes(2, quorate=True, two_node=False, total=3, expected=3)
 HEALTHY = STATE[: STATE.index("<fence_history>")] + STATE[STATE.index("</fence_history>") + len("</fence_history>") :]
 
 
-def locate(path: str) -> Site | None:
-    return Site(DEV, USE.resources) if path == "/dev/sdb1" else None
+def locate(path: str) -> ResolvedDevice | None:
+    return ResolvedDevice(DEV, USE.resources) if path == "/dev/sdb1" else None
 
 
 class Cluster:
@@ -43,8 +43,8 @@ class Cluster:
         self.votes: Votes | StoreUnavailable = WHOLE
         self.says("crm_mon", HEALTHY)
         self.says("cibadmin", CONFIGURATION)
-        monkeypatch.setattr(pacemaker, "PLACES", str(place))
-        monkeypatch.setattr(pacemaker, "ANSWER_S", LONG_S)
+        monkeypatch.setattr(pacemaker, "SEARCH_PATH", str(place))
+        monkeypatch.setattr(pacemaker, "TIMEOUT_S", LONG_S)
 
     def says(self, program: str, text: str, *, first: str = ":", last: str = ":") -> None:
         (self.place / f"{program}.xml").write_text(text)
@@ -63,7 +63,7 @@ class Cluster:
         view._corosync.votes = votes
         return view
 
-    def opinion(self, use: Use = USE, **more: Any) -> Opinion:
+    def opinion(self, use: UseQuery = USE, **more: Any) -> Opinion:
         async def scenario() -> Opinion:
             view = self.view(**more)
             try:
@@ -79,13 +79,13 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return Cluster(tmp_path, monkeypatch)
 
 
-def test_what_the_programs_say_is_judged(cluster: Cluster) -> None:
+def test_the_output_of_the_programs_is_judged(cluster: Cluster) -> None:
     assert cluster.opinion().reason == "fs is active on ha1"
     cluster.says(
         "crm_mon",
         HEALTHY.replace('role="Started"', 'role="Starting"').replace('name="ha1" id="1"/>', 'name="ha2" id="2"/>'),
     )
-    assert cluster.opinion().stance is Stance.VOUCHES
+    assert cluster.opinion().kind is OpinionKind.VOUCHES
 
 
 def test_an_opinion_names_the_nodes_of_the_cluster(cluster: Cluster) -> None:
@@ -110,8 +110,8 @@ def test_a_program_that_hangs_dies_or_talks_nonsense_is_unknown_in_its_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, program: str, first: str, last: str, text: str, why: str
 ) -> None:
     if "within" in why:
-        monkeypatch.setattr(pacemaker, "ANSWER_S", 0.2)
-    monkeypatch.setattr(pacemaker, "MOST_BYTES", 1 << 20)
+        monkeypatch.setattr(pacemaker, "TIMEOUT_S", 0.2)
+    monkeypatch.setattr(pacemaker, "MAX_BYTES", 1 << 20)
     cluster.says(program, text, first=first, last=last)
     began = time.monotonic()
     opinion = cluster.opinion()
@@ -120,9 +120,9 @@ def test_a_program_that_hangs_dies_or_talks_nonsense_is_unknown_in_its_time(
 
 
 @pytest.mark.thorough
-def test_a_program_may_take_as_long_as_whoever_asks_can_wait(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_program_may_take_as_long_as_the_caller_can_wait(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The start of a resource is not refused because crm_mon is slow on a busy machine."""
-    monkeypatch.setattr(pacemaker, "ANSWER_S", 0.2)
+    monkeypatch.setattr(pacemaker, "TIMEOUT_S", 0.2)
     cluster.says("crm_mon", HEALTHY, first="/bin/sleep 0.5")
     assert "does not answer within 0.2 s" in cluster.opinion().reason
     assert cluster.opinion(replace(USE, budget_s=LONG_S)).reason == "fs is active on ha1"
@@ -135,7 +135,7 @@ DEVICE = '<resources><primitive id="power" class="stonith" type="{}"/>'
 
 
 @pytest.mark.parametrize(("agent", "is_doubtful"), [("fence_ipmilan", False), ("fence_scsi", True)])
-def test_the_look_for_an_opinion_shows_its_fencings_for_a_moment(
+def test_the_read_for_an_opinion_shows_its_fencings_for_a_moment(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, agent: str, is_doubtful: bool
 ) -> None:
     cluster.says("crm_mon", HEALTHY.replace("<status ", HISTORY.format(at="2026-12-18 00:34:42Z", more="")))
@@ -146,7 +146,7 @@ def test_the_look_for_an_opinion_shows_its_fencings_for_a_moment(
         view = cluster.view()
         assert not view.recent_fencings()
         await view.opinion(USE)
-        assert [(each.node, bool(each.doubt)) for each in view.recent_fencings()] == [("ha3", is_doubtful)]
+        assert [(each.node, bool(each.uncertain_reason)) for each in view.recent_fencings()] == [("ha3", is_doubtful)]
         monkeypatch.setattr(pacemaker, "boot_ns", lambda: 105 * 10**9)
         assert not view.recent_fencings()
         await view.close()
@@ -154,13 +154,13 @@ def test_the_look_for_an_opinion_shows_its_fencings_for_a_moment(
     asyncio.run(scenario())
 
 
-def test_a_fencing_is_doubtful_unless_the_devices_of_then_and_of_now_turn_nodes_off(cluster: Cluster) -> None:
+def test_a_fencing_is_uncertain_unless_the_devices_of_then_and_of_now_turn_nodes_off(cluster: Cluster) -> None:
     """A device that is taken out of the configuration may be the one that did it."""
 
     def configured(agent: str) -> None:
         cluster.says("cibadmin", CONFIGURATION.replace("<resources>", DEVICE.format(agent)))
 
-    async def told(view: PacemakerView) -> Fencing:
+    async def told(view: PacemakerView) -> FencingEvent:
         (fencing,) = await view.fencings()
         return fencing
 
@@ -169,23 +169,23 @@ def test_a_fencing_is_doubtful_unless_the_devices_of_then_and_of_now_turn_nodes_
         view, doubts = cluster.view(), list[bool]()
         for agent in "fence_ipmilan", "fence_scsi", "fence_ipmilan", "fence_ipmilan":
             configured(agent)
-            doubts.append(bool((await told(view)).doubt))
+            doubts.append(bool((await told(view)).uncertain_reason))
         assert doubts == [False, True, True, False]
         configured("fence_scsi")
         by_hand = HISTORY.format(at="2026-12-18 00:34:42Z", more='delegate="a human"')
         cluster.says("crm_mon", HEALTHY.replace("<status ", by_hand))
-        assert not (await told(view)).doubt, "stonith_admin --confirm: somebody answers for it"
+        assert not (await told(view)).uncertain_reason, "stonith_admin --confirm: somebody answers for it"
         await view.close()
 
     asyncio.run(scenario())
 
 
-def test_a_node_that_is_being_unfenced_is_in_nobodys_way(cluster: Cluster) -> None:
+def test_a_node_that_is_being_unfenced_blocks_nobody(cluster: Cluster) -> None:
     """fence_scsi and fence_mpath do that with every node that joins; to switch one off is another matter."""
     other = replace(USE, dev=DevNum(8, 33), resources=(ResourceId("wwn-c"),))
     event = '<fence_history><fence_event action="{}" target="ha2" status="pending"/></fence_history><status '
     cluster.says("crm_mon", HEALTHY.replace("<status ", event.format("on")))
-    assert cluster.opinion(other).stance is Stance.NO_OBJECTION
+    assert cluster.opinion(other).kind is OpinionKind.NO_OBJECTION
     for action in "off", "reboot", "a new word":
         cluster.says("crm_mon", HEALTHY.replace("<status ", event.format(action)))
         assert cluster.opinion(other).reason == "fencing not confirmed for ha2"
@@ -213,7 +213,7 @@ def test_an_answer_that_cannot_be_judged_is_unknown(cluster: Cluster) -> None:
     async def scenario() -> None:
         view = cluster.view()
 
-        def fail(_path: str) -> Site | None:
+        def fail(_path: str) -> ResolvedDevice | None:
             raise RuntimeError("a mistake of ours")
 
         view._locate = fail
@@ -250,7 +250,7 @@ def test_no_use_stands_on_an_answer_that_was_asked_for_before_it_came(cluster: C
 def test_the_line_for_people_says_what_is_wrong(cluster: Cluster) -> None:
     async def said() -> tuple[Quorum, str]:
         health = await cluster.view().health()
-        return health.quorum, health.said
+        return health.quorum, health.summary
 
     assert (
         asyncio.run(said())[0] is Quorum.HELD
@@ -302,12 +302,12 @@ def test_a_corosync_that_hangs_is_silent_for_everybody_and_comes_back(
     async def scenario() -> None:
         asked = Corosync(changed=lambda quorate: None)
         assert await asked.votes() == WHOLE
-        monkeypatch.setattr(corosync, "ANSWER_S", 0.3)
+        monkeypatch.setattr(corosync, "TIMEOUT_S", 0.3)
         libraries.stopped.set()
         began = time.monotonic()
         answers: list[Any] = await asyncio.gather(*(asked.votes() for _ in range(4)), return_exceptions=True)
         assert [type(answer) for answer in answers] == [StoreUnavailable] * 4 and time.monotonic() - began < LONG_S
-        monkeypatch.setattr(corosync, "ANSWER_S", LONG_S)
+        monkeypatch.setattr(corosync, "TIMEOUT_S", LONG_S)
         libraries.stopped.clear()
         libraries.running.set()
         assert await asked.votes() == WHOLE
@@ -316,11 +316,11 @@ def test_a_corosync_that_hangs_is_silent_for_everybody_and_comes_back(
     asyncio.run(scenario())
 
 
-def test_a_corosync_that_died_is_silent_until_it_is_connected_to_anew(libraries: type[Libraries]) -> None:
+def test_a_corosync_that_died_is_silent_until_it_is_reconnected(libraries: type[Libraries]) -> None:
     async def scenario() -> None:
         asked = Corosync(changed=lambda quorate: None)
         assert await asked.votes() == WHOLE
-        libraries.fails = corosync._Silent("corosync is not running")
+        libraries.fails = corosync._CorosyncError("corosync is not running")
         with pytest.raises(StoreUnavailable, match="not running"):
             await asked.votes()
         libraries.fails = None
@@ -337,11 +337,11 @@ def test_a_loss_of_quorum_that_was_pushed_counts_before_an_answer_that_was_slowe
     async def scenario() -> None:
         asked = Corosync(heard.append)
         await asked.votes()
-        asked._heard(False)
-        asked._heard(False)
+        asked._on_quorum(False)
+        asked._on_quorum(False)
         with pytest.raises(StoreUnavailable, match="do not agree"):
             await asked.votes()
-        asked._heard(True)
+        asked._on_quorum(True)
         assert (await asked.votes()).quorate
         await asked.close()
 

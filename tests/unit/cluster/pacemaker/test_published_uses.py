@@ -4,7 +4,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.model.disks.disk_facts import LEFT, USE, Published, UnleasedUse, read
+from enforcer.model.disks.disk_facts import LEFT, USE, PublishedFacts, UnleasedUse, read
 from enforcer.model.disks.resource import ResourceId
 
 _USES = st.frozensets(st.builds(UnleasedUse, st.text(min_size=1).map(ResourceId.parse), st.booleans()))
@@ -12,7 +12,7 @@ _USES = st.frozensets(st.builds(UnleasedUse, st.text(min_size=1).map(ResourceId.
 
 @given(_USES)
 def test_they_are_read_as_they_were_written(uses):
-    told = Published(frozenset({"wwn-a"}), uses=uses)
+    told = PublishedFacts(frozenset({"wwn-a"}), uses=uses)
     assert read(told.entries()) == told
 
 

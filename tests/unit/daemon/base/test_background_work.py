@@ -13,7 +13,7 @@ from lab_waiting import until
 
 from enforcer.daemon.base import ticks
 from enforcer.daemon.lvm import upkeep
-from enforcer.daemon.lvm.groups import Groups
+from enforcer.daemon.lvm.groups import GroupReader
 from enforcer.daemon.lvm.old_maps import OldMaps
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.policy.rules import RuleMode
@@ -27,14 +27,14 @@ def vg(court, monkeypatch):
     async def on(_groups, asked, _starts=None):
         return states.setdefault(tuple(shared.written.items()), await shared._seen(asked))
 
-    monkeypatch.setattr(Groups, "on", on)
+    monkeypatch.setattr(GroupReader, "read_group", on)
     shared.activate(X, 100, 10)
     shared.activate(Y, 200, 10)
     return shared
 
 
 def old(vg):
-    run(vg.volumes.old_maps.look())
+    run(vg.volumes.old_maps.compare_all())
     return vg.volumes.old_maps.names
 
 
@@ -68,16 +68,16 @@ def test_a_table_that_could_not_be_read_is_read_again(vg, monkeypatch):
 
     vg.written["x"] = 300, 10
     with monkeypatch.context() as patch:
-        patch.setattr(OldMaps, "_table", unreadable)
+        patch.setattr(OldMaps, "_read_table", unreadable)
         assert not old(vg)
     assert old(vg) == {"vg/x"}
 
 
 def test_a_use_of_a_map_that_is_known_as_old_raises_the_alarm(vg, caplog):
     vg.written["x"] = 300, 10
-    assert old(vg) and old(vg) and "has lost it" not in caplog.text
+    assert old(vg) and old(vg) and "has lost it" not in caplog.read_text
     vg.node.count(X, uses=1)
-    assert old(vg) and "vg/x is in use here, and its group has lost it" in caplog.text
+    assert old(vg) and "vg/x is in use here, and its group has lost it" in caplog.read_text
 
 
 @pytest.mark.parametrize("change", ["shrinks", "is unsettled"])
@@ -96,7 +96,7 @@ def test_upkeep_sleeps_until_a_volume_changes(vg, monkeypatch, change):
             vg.activate(X, 100, 5)
         else:
             vg.node.there[X] = volume(X, 100, 5)
-            vg.node.devices.catalogue.unsettle([X])
+            vg.node.devices.catalogue.schedule_rescan([X])
         await until(lambda: vg.leased("x") == ((100, 5),))
         running.cancel()
 
@@ -106,10 +106,10 @@ def test_upkeep_sleeps_until_a_volume_changes(vg, monkeypatch, change):
 
 def test_a_new_disk_is_published(node):
     node.add(disk(SECOND, "sdb", B))
-    first = run(node.devices.publication.now())
-    assert run(node.devices.publication.now()) is first
+    first = run(node.devices.publication.published_async())
+    assert run(node.devices.publication.published_async()) is first
     node.add(disk(DevNum(8, 160), "sdk", ResourceId("wwn-0xnew")))
-    assert run(node.devices.publication.now()).luns == {*first.luns, "wwn-0xnew"}
+    assert run(node.devices.publication.published_async()).luns == {*first.luns, "wwn-0xnew"}
 
 
 def test_loops_share_their_moments_and_no_pause_is_longer_than_its_period(monkeypatch):
@@ -122,23 +122,23 @@ def test_loops_share_their_moments_and_no_pause_is_longer_than_its_period(monkey
     assert run(moments(9.0)) == [9.5, 10.0, 12.0]
 
 
-def test_a_look_on_request_does_not_disturb_the_look_of_a_round(vg, monkeypatch):
+def test_a_check_on_request_does_not_disturb_the_check_of_a_round(vg, monkeypatch):
     async def scenario():
         vg.activate(X, 100, 10)
-        reading, go_on, seen = asyncio.Event(), asyncio.Event(), Groups.on
+        reading, go_on, seen = asyncio.Event(), asyncio.Event(), GroupReader.read_group
 
         async def slow(groups, asked, starts=None):
             reading.set()
             await go_on.wait()
             return await seen(groups, asked, starts)
 
-        monkeypatch.setattr(Groups, "on", slow)
-        first = asyncio.create_task(vg.volumes.old_maps.look())
+        monkeypatch.setattr(GroupReader, "read_group", slow)
+        first = asyncio.create_task(vg.volumes.old_maps.compare_all())
         await reading.wait()
         for dev in (X, Y):
             vg.node.devices.classifier.forget(dev)
         asyncio.get_running_loop().call_soon(go_on.set)
-        await asyncio.gather(vg.volumes.old_maps.look(), first)
+        await asyncio.gather(vg.volumes.old_maps.compare_all(), first)
         assert not vg.volumes.old_maps.names
 
     run(scenario())

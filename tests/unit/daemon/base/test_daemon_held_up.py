@@ -27,7 +27,7 @@ from tools.rig.machine import Machine
 ROOT = Path(__file__).resolve().parents[4]
 
 
-def test_the_gate_is_in_force_and_the_daemon_ready_although_a_look_at_all_processes_never_ends(
+def test_the_gate_is_in_force_and_the_daemon_ready_although_a_scan_of_all_processes_never_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab, looking, over = Lab(tmp_path), threading.Event(), threading.Event()
@@ -37,7 +37,7 @@ def test_the_gate_is_in_force_and_the_daemon_ready_although_a_look_at_all_proces
         over.wait(HANG_S)
         return {}
 
-    monkeypatch.setattr(DiskAccess, "uses", uses)
+    monkeypatch.setattr(DiskAccess, "scan_uses", uses)
 
     async def scenario() -> None:
         pass_s(0)
@@ -47,13 +47,13 @@ def test_the_gate_is_in_force_and_the_daemon_ready_although_a_look_at_all_proces
             assert lab.gate.enforces and not starting.done()
             pass_s(6)
             parts = await starting
-            assert parts.devices.uses.used_uncounted([]), "whatever is held may be in use, so it is kept"
+            assert parts.devices.uses.has_uncounted_use([]), "whatever is held may be in use, so it is kept"
             over.set()
 
     run(scenario())
 
 
-def test_a_disk_that_comes_while_the_first_round_is_held_up_is_looked_at(
+def test_a_disk_that_comes_while_the_first_round_is_held_up_is_scanned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab, looking, over = Lab(tmp_path), threading.Event(), threading.Event()
@@ -65,7 +65,7 @@ def test_a_disk_that_comes_while_the_first_round_is_held_up_is_looked_at(
         over.wait(HANG_S)
         return {}
 
-    monkeypatch.setattr(DiskAccess, "uses", uses)
+    monkeypatch.setattr(DiskAccess, "scan_uses", uses)
 
     async def scenario() -> None:
         async with AsyncExitStack() as stack:
@@ -111,7 +111,7 @@ def test_a_daemon_ends_although_one_of_its_threads_never_does() -> None:
 
 
 def test_the_workers_wait_at_their_end_for_work_that_is_only_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers, "END_S", LONG_S)
-    with workers.Workers() as pool:
+    monkeypatch.setattr(workers, "SHUTDOWN_WAIT_S", LONG_S)
+    with workers.WorkerPool() as pool:
         slow = pool.submit(time.sleep, 0.05)
     assert slow.done()

@@ -14,7 +14,7 @@ from typing import TypeVar
 import pytest
 from lab_waiting import HANG_S, in_vain, until, wait_for
 
-from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.base.loop import DaemonLoop
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 def run(scenario: Callable[[], Awaitable[T]]) -> T:
     """Nothing may go wrong in a callback of the loop."""
     troubles = list[object]()
-    with asyncio.Runner(loop_factory=Loop) as runner:
+    with asyncio.Runner(loop_factory=DaemonLoop) as runner:
         runner.get_loop().set_exception_handler(lambda _loop, trouble: troubles.append(trouble))
         outcome = runner.run(scenario())
     assert troubles == []
@@ -58,7 +58,7 @@ def test_each_caller_gets_the_result_of_its_own_work() -> None:
     assert run(scenario) == [number**2 for number in range(50)]
 
 
-def test_work_in_turn_takes_one_thread_which_ends_with_the_loop() -> None:
+def test_sequential_work_takes_one_thread_which_ends_with_the_loop() -> None:
     async def scenario() -> set[threading.Thread]:
         return {await hand_over(threading.current_thread) for _ in range(20)}
 
@@ -92,7 +92,7 @@ def test_the_caller_gets_what_its_work_raises_and_the_thread_works_on(error: Bas
     run(scenario)
 
 
-def test_work_that_is_cancelled_before_it_begins_is_not_done(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_work_that_is_cancelled_before_it_starts_is_not_done(monkeypatch: pytest.MonkeyPatch) -> None:
     held, done = list[threading.Thread](), list[str]()
 
     async def scenario() -> None:
@@ -149,7 +149,7 @@ def test_a_thread_that_hangs_does_not_hold_up_the_end_and_may_come_back_after_it
         hand_over(hang)
         await in_vain(asyncio.get_running_loop().shutdown_default_executor(), lambda: hang.threads)
 
-    loop = Loop()
+    loop = DaemonLoop()
     loop.run_until_complete(scenario())
     loop.close()
     (thread,) = hang.threads

@@ -61,7 +61,7 @@ def test_a_lun_that_is_added_while_its_removal_is_written_is_in_the_file_afterwa
         notes.add("b")
         notes.add("a")
         var.answers.set()
-        await notes.saved("a")
+        await notes.wait_saved("a")
         assert var.begun == ["", "a\nb\n"] and KeyNotes(tmp_path, tmp_path).luns == {"a", "b"}
 
     run(scenario())

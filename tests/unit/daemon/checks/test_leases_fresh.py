@@ -14,7 +14,7 @@ from lab_waiting import LONG_S, in_vain, until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum, ResourceId
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.policy.rules import Match, Policy, Rule, RuleMode
 from tools.rig.disks import Does
 from tools.rig.mapper import Linear
@@ -53,7 +53,7 @@ def test_caches_that_stay_deny_again_and_again(node: Node) -> None:
         node.disks.fail(Does.DROP, SECOND, BUSY)
         for attempt in (1, 2, 3):
             denied = await node.refused(node.there[SECOND], attempt)
-            assert denied.standing is Standing.UNKNOWN and "sdb" in denied.reason
+            assert denied.standing is LeaseStatus.UNKNOWN and "sdb" in denied.reason
             assert len(node.dropped) == attempt and node.state(SECOND) is GuardState.FREE
         node.disks.first.clear()
         await node.take(node.there[SECOND], 4)
@@ -112,7 +112,7 @@ def test_a_volume_in_use_over_two_luns_stays_cached_when_a_part_beside_it_is_lea
 
 def test_a_partition_table_that_another_node_changed_is_read_again(node: Node) -> None:
     async def scenario() -> None:
-        await node.leases.partitions.learn()
+        await node.leases.partitions.read_unknown()
         rewrite(node, DISK)
         await node.take(node.there[PART])
         assert rereads(node) == [DISK] and node.state(PART) is GuardState.LIVE
@@ -126,7 +126,7 @@ def test_the_marks_are_those_at_the_place_that_the_new_table_gives(node: Node) -
     """A partition keeps its number when its place changes. What stood at the old place says nothing."""
 
     async def scenario() -> None:
-        await node.leases.partitions.learn()
+        await node.leases.partitions.read_unknown()
         rewrite(node, DISK)
         await node.take(node.there[PART])
         done = node.disks.done
@@ -166,7 +166,7 @@ def test_a_changed_table_that_the_kernel_does_not_read_again_is_compared_part_by
     place(node, PART, 2048, 64)
 
     async def scenario() -> None:
-        await node.leases.partitions.learn()
+        await node.leases.partitions.read_unknown()
         node.disks.partition(DISK, *on_disk)
         node.disks.fail(Does.REREAD, DISK, errno.EBUSY)
         outcome = await node.leases.acquire(node.there[PART], 1, {}, budget_s=LONG_S)
@@ -190,7 +190,7 @@ def test_a_table_that_has_not_changed_is_not_listed_again(node: Node, kind: int,
         for request in (1, 2):
             node.store.turns = {A.lun: (OTHER.node, request)}
             await node.take(node.there[PART], request)
-            node.leases.taking.permit_over(request)
+            node.leases.taking.end_permit(request)
             await node.leases.releases.release_unused()
         assert node.disks.times(Does.LIST, DISK) == lists
         node.disks.partition(DISK, 4096, 64, kind=kind)
@@ -206,7 +206,7 @@ def test_the_table_of_a_multipath_lun_is_read_through_its_map(node: Node) -> Non
         multipath(node)
         node.disks.fail(Does.DROP, PATH2, OSError(errno.EIO, "a failed path"))
         node.carriers = {SECOND, PATH2}
-        await node.leases.partitions.learn()
+        await node.leases.partitions.read_unknown()
         rewrite(node, SECOND, PATH2)
         await node.take(node.there[MAP])
         assert rereads(node) == []
@@ -246,7 +246,7 @@ def test_a_grant_of_the_one_before_us_is_stale(node: Node) -> None:
 
     async def scenario() -> None:
         node.store.hold(B, ME)
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         await node.take(node.there[SECOND])
         assert [dev for dev, _ in node.dropped] == [SECOND]
 
@@ -283,7 +283,7 @@ def test_what_another_node_had_is_forgotten_even_if_nobody_saw_it_there(node: No
     run(scenario())
 
 
-def test_what_another_node_lets_go_is_forgotten(node: Node) -> None:
+def test_what_another_node_releases_is_forgotten(node: Node) -> None:
     async def scenario() -> None:
         node.store.hold(B)
         await node.leases.comparison.refresh()
@@ -303,7 +303,7 @@ def test_an_unguarded_partition_beside_a_released_one_is_opened_only_for_a_reade
         await node.leases.comparison.refresh()
         node.store.records.clear()
         await node.leases.comparison.refresh()
-        await until(lambda: not node.leases.comparison._freshness._dropping)
+        await until(lambda: not node.leases.comparison._invalidator._dropping)
 
     off = Rule("off", SAN.on, RuleMode.OFF, Match(device=(str(A1),)))
     node.policy = Policy(rules=(off, SAN), generation=8)
@@ -313,7 +313,7 @@ def test_an_unguarded_partition_beside_a_released_one_is_opened_only_for_a_reade
     assert (node.disks.times(Does.DROP, PART), node.disks.times(Does.DROP, PART2)) == (readers, 1)
 
 
-def test_a_disk_that_answers_too_late_is_told_as_such(node: Node) -> None:
+def test_a_disk_that_answers_too_late_is_reported_as_such(node: Node) -> None:
     async def scenario() -> None:
         answers = node.disks.hang(Does.TABLE, SECOND)
         denied = await in_vain(node.refused(node.there[SECOND]), lambda: node.disks.times(Does.TABLE, SECOND))

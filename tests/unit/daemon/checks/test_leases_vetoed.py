@@ -18,8 +18,8 @@ from lab_waiting import LONG_S, in_vain
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.lease import Denied, Holder, Standing
-from enforcer.storage.marks.marks import Silence
+from enforcer.model.lease import Denied, Holder, LeaseStatus
+from enforcer.storage.marks.marks import SilenceFact
 from tools.rig.disks import Does
 
 THEIRS, OURS, HOST = "node-2", ME.node, os.uname().nodename
@@ -55,18 +55,18 @@ async def let_go(node: Node, dev: DevNum = SECOND, resource: Any = B, holder: Ho
     del node.store.records[resource, lease.holder.node]
 
 
-def test_the_mark_of_a_stranger_refuses_by_name_after_one_look(node: Node) -> None:
+def test_the_mark_of_a_stranger_refuses_by_name_after_one_read(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS)
         denied = await node.refused(node.there[SECOND])
-        assert (denied.standing, denied.veto, denied.remedy) == (Standing.UNKNOWN, "ext4-mmp", REMEDY)
+        assert (denied.standing, denied.veto, denied.remedy) == (LeaseStatus.UNKNOWN, "ext4-mmp", REMEDY)
         assert denied.reason.startswith("sdb: its MMP block: mounted on node-2 as sda1, and nothing says")
         assert node.looked() == [SECOND] and denied.blocking == ()
 
     run(story())
 
 
-def test_what_is_vetoed_is_given_back_and_asked_again(node: Node) -> None:
+def test_what_is_vetoed_is_released_and_asked_again(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS)
         await node.refused(node.there[SECOND], 1)
@@ -81,7 +81,7 @@ def test_what_is_vetoed_is_given_back_and_asked_again(node: Node) -> None:
     run(story())
 
 
-def test_a_disk_without_marks_is_looked_at_once(node: Node) -> None:
+def test_a_disk_without_marks_is_read_once(node: Node) -> None:
     async def story() -> None:
         await node.hold(node.there[SECOND])
         assert node.looked() == [SECOND]
@@ -105,7 +105,7 @@ def test_our_own_mark_of_an_earlier_boot_is_no_objection_unless_it_moves(node: N
     run(story())
 
 
-def test_a_mark_that_never_moves_costs_no_second_look(node: Node) -> None:
+def test_a_mark_that_never_moves_costs_no_second_read(node: Node) -> None:
     async def story() -> None:
         node.disks.write(SECOND, 0, PV)  # of a volume group that belongs to ha1
         (node.sysfs / "etc/lvm").mkdir(parents=True)
@@ -118,7 +118,7 @@ def test_a_mark_that_never_moves_costs_no_second_look(node: Node) -> None:
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_who_gave_its_lease_back_left_an_old_mark_unless_it_moves(node: Node, moves: bool) -> None:
+def test_a_node_that_released_its_lease_left_an_old_mark_unless_it_moves(node: Node, moves: bool) -> None:
     async def story() -> None:
         (moving if moves else still)(node, SECOND, THEIRS, written_s=time.time())
         await let_go(node)
@@ -152,14 +152,14 @@ def test_a_release_elsewhere_says_nothing_of_this_disk(node: Node) -> None:
     run(story())
 
 
-def test_a_node_that_took_it_again_has_not_let_go(node: Node) -> None:
+def test_a_node_that_took_it_again_has_not_released(node: Node) -> None:
     async def story() -> None:
         await let_go(node)
         await node.leases.comparison.refresh()
         node.store.hold(B)
         await node.leases.comparison.refresh()
-        assert node.leases.vetoes._released({B}) == []
-        assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
+        assert node.leases.mark_checker._releases_on({B}) == []
+        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
         assert node.looked() == []  # the store said no already
 
     run(story())
@@ -202,7 +202,9 @@ def test_a_fencing_fact_is_newer_than_a_release(node: Node) -> None:
     async def story() -> None:
         await let_go(node)
         await node.leases.comparison.refresh()
-        node.leases.vetoes._let_go[B.lun][B]["node-2"] = Silence(time.time() - 7200, "it released its lease")
+        node.leases.mark_checker._released_by_lun[B.lun][B]["node-2"] = SilenceFact(
+            time.time() - 7200, "it released its lease"
+        )
         still(node, SECOND, THEIRS, written_s=time.time() - 5)
         node.store.fenced = {("node-2", "boot-9"): datetime.now(UTC).isoformat()}
         await node.take(node.there[SECOND])
@@ -296,7 +298,7 @@ def test_two_writers_at_once_are_both_asked_about(node: Node) -> None:
 def test_what_was_in_use_before_enforcement_is_taken_whatever_stands_on_it(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS)
-        assert await node.leases.take_in_use(node.there[SECOND], budget_s=LONG_S) is None
+        assert await node.leases.acquire_for_existing_use(node.there[SECOND], budget_s=LONG_S) is None
         assert node.looked() == []
 
     run(story())
@@ -324,7 +326,7 @@ def test_a_volume_on_the_disk_is_another_medium(node: Node) -> None:
     run(story())
 
 
-def test_two_callers_of_one_disk_take_turns_and_are_both_refused(node: Node) -> None:
+def test_two_callers_of_one_disk_are_serialized_and_are_both_refused(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS)
         both = await asyncio.gather(*(node.refused(node.there[SECOND], i) for i in (1, 2)))

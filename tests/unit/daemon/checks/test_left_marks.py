@@ -16,38 +16,38 @@ from lab_node import A1, A2, DISK, OTHER, PART, PART2, SECOND, B, disk
 from lab_reserving import story
 from lab_view import View
 
-from enforcer.cluster.view import Opinion, Stance
-from enforcer.daemon.checks.mark_exemptions import ANYBODY, Asker
-from enforcer.daemon.leases.grant.foresight import foreseen
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.cluster.view import Opinion, OpinionKind
+from enforcer.daemon.checks.mark_exemptions import ORDINARY_CALLER, MarkCaller
+from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.requests import askers, callers
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.disk_facts import ANY_LUN
 from enforcer.model.disks.resource import DevNum, ResourceId
-from enforcer.model.disks.volumes import METADATA, inside
+from enforcer.model.disks.volumes import METADATA, child_resource
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Denied, Granted, HeldLease, Holder, Liveness
-from enforcer.model.node_state import Gate, Guard, LunGuard
-from enforcer.stores.claims import refusal
+from enforcer.model.node_state import GateState, GuardLevel, LunGuard
+from enforcer.stores.claims import make_refusal
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.rig.disks import Does
 
-BOOKS = inside(B, "lv-books")
+BOOKS = child_resource(B, "lv-books")
 VOLUME, MAP, PATH2 = DevNum(253, 1), DevNum(253, 9), DevNum(8, 48)
 LOOSE = {
-    "rule in mode audit": {"guard": LunGuard(Guard.AUDIT)},
-    "no rule": {"guard": LunGuard(Guard.OFF)},
-    "a volume without a rule": {"guard": LunGuard(Guard.ENFORCE, ((BOOKS.path, Guard.OFF),))},
-    "many parts without a rule": {"guard": LunGuard(Guard.MIXED)},
+    "rule in mode audit": {"guard": LunGuard(GuardLevel.AUDIT)},
+    "no rule": {"guard": LunGuard(GuardLevel.OFF)},
+    "a volume without a rule": {"guard": LunGuard(GuardLevel.ENFORCE, ((BOOKS.path, GuardLevel.OFF),))},
+    "many parts without a rule": {"guard": LunGuard(GuardLevel.MIXED)},
     "daemon in mode audit": {"mode": "audit"},
-    "detached": {"gate": Gate.OFF},
+    "detached": {"gate": GateState.OFF},
 }
 UNPROVEN = {
     "no session": {"live": False},
     "no state": {"guard": None},
     "state of another boot": {"boot_id": "boot-8"},
     "does not see the disk": {"luns": ("wwn-c",)},
-    "unpinned": {"gate": Gate.UNPINNED},
+    "unpinned": {"gate": GateState.UNPINNED},
     "an older use": {"unleased": (B.lun,)},
     "has not looked for older uses": {"unleased": (ANY_LUN,)},
 }
@@ -120,13 +120,13 @@ async def test_all_nodes_with_one_system_id_must_enforce(site):
 
 @story
 async def test_the_live_record_of_a_peer_counts_and_not_that_of_its_boot_before(site):
-    before = peer(replace(OTHER, boot_id="boot-8"), live=False, gate=Gate.OFF)
+    before = peer(replace(OTHER, boot_id="boot-8"), live=False, gate=GateState.OFF)
     site.store.seen = (before, peer())
     assert works(await site.lvm_asks())
 
 
 @story
-async def test_an_owner_that_holds_a_volume_refuses_and_one_that_is_letting_go_is_awaited(site):
+async def test_an_owner_that_holds_a_volume_refuses_and_one_that_is_releasing_is_awaited(site):
     site.store.hold(BOOKS)
     assert "node-2 still holds a lease" in (await site.lvm_asks()).reason
     gone_s = site.now_s + 4
@@ -158,12 +158,12 @@ async def test_a_caller_without_time_does_not_wait_for_the_owner(site):
 
 
 @story
-async def test_neither_another_partition_nor_another_node_speaks_against_the_owner(site):
+async def test_neither_another_partition_nor_another_node_counts_against_the_owner(site):
     site.node.disks.write(PART2, 0, PV)
-    site.store.seen = (peer(guard=LunGuard(Guard.ENFORCE, ((A1.path, Guard.AUDIT),))),)
+    site.store.seen = (peer(guard=LunGuard(GuardLevel.ENFORCE, ((A1.path, GuardLevel.AUDIT),))),)
     site.store.hold(A1)
-    site.store.hold(inside(A2, "lv-books"), Holder("node-3", "boot-3", "session-3"))
-    assert works(await site.asks(replace(site.node.there[PART2], resources=(inside(A2, METADATA),))))
+    site.store.hold(child_resource(A2, "lv-books"), Holder("node-3", "boot-3", "session-3"))
+    assert works(await site.asks(replace(site.node.there[PART2], resources=(child_resource(A2, METADATA),))))
 
 
 @pytest.mark.parametrize("call", ["nodes", "leases"])
@@ -178,7 +178,7 @@ async def test_a_store_that_does_not_answer_excuses_no_peer(site, call):
 
 @pytest.mark.parametrize(
     ("liveness", "more", "excused"),
-    [(Liveness.SILENT, {}, True), (Liveness.STRANDED, {}, False), (Liveness.SILENT, {"gate": Gate.OFF}, False)],
+    [(Liveness.SILENT, {}, True), (Liveness.STRANDED, {}, False), (Liveness.SILENT, {"gate": GateState.OFF}, False)],
 )
 @story
 async def test_an_owner_whose_leases_may_be_taken_over_is_silent(site, liveness, more, excused):
@@ -202,7 +202,7 @@ async def test_a_silent_lease_on_one_disk_of_a_group_counts_for_the_others(site,
 
     site.node.disks.write(PART2, 0, PV)
     site.store.seen, site.store.leases, site.content = (peer(live=False),), leases, lambda _: content
-    group = replace(site.node.there[SECOND], resources=(inside(A2, METADATA), inside(B, METADATA)))
+    group = replace(site.node.there[SECOND], resources=(child_resource(A2, METADATA), child_resource(B, METADATA)))
     assert works(await site.asks(group)) is excused
 
 
@@ -216,7 +216,7 @@ async def test_the_fencing_of_its_last_boot_excuses_a_nodes_system_id(site, boot
 
 @pytest.mark.parametrize(
     ("how", "excused"),
-    [({"live": False}, True), ({"live": False, "gate": Gate.OFF}, False), ({"mode": "audit"}, False)],
+    [({"live": False}, True), ({"live": False, "gate": GateState.OFF}, False), ({"mode": "audit"}, False)],
 )
 @story
 async def test_a_release_that_was_seen_excuses_the_system_id_of_a_node_that_has_left_enforcing(site, how, excused):
@@ -230,10 +230,10 @@ async def test_a_release_that_was_seen_excuses_the_system_id_of_a_node_that_has_
 @pytest.mark.parametrize(
     ("later", "liveness", "excused"),
     [
-        (inside(A2, "lv-books"), Liveness.STRANDED, False),
-        (inside(A2, "lv-books"), Liveness.PREEMPTIBLE, False),
-        (inside(A2, "lv-books"), None, False),
-        (inside(A2, "lv-books"), Liveness.SILENT, True),
+        (child_resource(A2, "lv-books"), Liveness.STRANDED, False),
+        (child_resource(A2, "lv-books"), Liveness.PREEMPTIBLE, False),
+        (child_resource(A2, "lv-books"), None, False),
+        (child_resource(A2, "lv-books"), Liveness.SILENT, True),
         (A1, Liveness.STRANDED, True),
     ],
     ids=["stranded", "not yet evicted", "no answer", "silent", "another partition"],
@@ -245,7 +245,7 @@ async def test_a_release_that_was_seen_excuses_no_owner_that_may_write_to_a_volu
             raise StoreUnavailable("no answer")
         return (HeldLease(site.store.hold(later), liveness),)
 
-    metadata = inside(A2, METADATA)
+    metadata = child_resource(A2, METADATA)
     site.node.disks.write(PART2, 0, PV)
     site.store.hold(metadata)
     await site.node.leases.comparison.refresh()
@@ -255,27 +255,27 @@ async def test_a_release_that_was_seen_excuses_no_owner_that_may_write_to_a_volu
     assert works(await site.asks(replace(site.node.there[PART2], resources=(metadata,)))) is excused
 
 
-async def before_eviction(site, asker=ANYBODY):
+async def before_eviction(site, asker=ORDINARY_CALLER):
     site.store.seen = (peer(live=False),)
-    denied = refusal((HeldLease(site.store.hold(B), Liveness.PREEMPTIBLE),))
-    return await foreseen(site.node.leases.vetoes, denied, [B], Want(asker=asker))
+    denied = make_refusal((HeldLease(site.store.hold(B), Liveness.PREEMPTIBLE),))
+    return await check_before_eviction(site.node.leases.mark_checker, denied, [B], LeaseTerms(asker=asker))
 
 
 @story
 async def test_neither_the_system_id_of_a_holder_nor_the_mark_of_its_guest_prevents_its_eviction(site):
     assert await before_eviction(site) is None
     site.content = lambda now_s: mmp("guest", beat=now_s)
-    assert await before_eviction(site, Asker(guest_disk=site.node.there[SECOND])) is None
+    assert await before_eviction(site, MarkCaller(guest_disk=site.node.there[SECOND])) is None
     assert (await before_eviction(site)).veto == "ext4-mmp"
 
 
-@pytest.mark.parametrize("stance", [Stance.VOUCHES, Stance.NO_OBJECTION])
+@pytest.mark.parametrize("stance", [OpinionKind.VOUCHES, OpinionKind.NO_OBJECTION])
 @pytest.mark.parametrize("content", [PV, mmp("db2")], ids=["system ID", "MMP"])
-def test_a_cluster_manager_that_vouches_needs_no_word_of_the_store(site, court, content, stance):
+def test_a_cluster_manager_that_vouches_needs_no_confirmation_by_the_store(site, court, content, stance):
     site.store.seen, site.content = (), lambda _: content
     court.view = View()
     court.view.opinions = [Opinion(stance, "it is starting here", members=("db1", "db2"))]
-    assert (court.judge(mount())[1].effect is Effect.PERMIT) is (stance is Stance.VOUCHES)
+    assert (court.judge(mount())[1].effect is Effect.PERMIT) is (stance is OpinionKind.VOUCHES)
 
 
 # -- MMP ---------------------------------------------------------------------------------------------------------------
@@ -311,14 +311,14 @@ async def test_a_peer_that_can_write_unasked_excuses_no_mmp_mark(site, how):
 @story
 async def test_a_cluster_manager_may_know_a_host_with_or_without_its_domain(site, owner, member, excused):
     site.store.seen, site.content = (), lambda _: mmp(owner)
-    assert works(await site.asks(asker=Asker(vouched=True, members=(member,)))) is excused
+    assert works(await site.asks(asker=MarkCaller(vouched=True, members=(member,)))) is excused
 
 
 @pytest.mark.parametrize(("called", "excused"), [("ring-2", True), ("ring-3", False)])
 @story
 async def test_a_cluster_manager_vouches_for_the_mark_of_a_host_that_it_knows_by_any_name(site, called, excused):
     site.store.seen, site.content = (peer(called=called, mode="audit"),), lambda _: mmp(HOST)
-    assert works(await site.asks(asker=Asker(vouched=True, members=("ring-1", "ring-2")))) is excused
+    assert works(await site.asks(asker=MarkCaller(vouched=True, members=("ring-1", "ring-2")))) is excused
 
 
 @pytest.mark.parametrize("owner", [HOST, "guest"])
@@ -343,7 +343,7 @@ async def test_a_watch_beyond_the_deadline_ends_with_the_next_try(site):
 async def test_other_marks_are_excused_neither_for_a_peer_nor_for_qemu(site, content):
     site.content = lambda _: content
     site.store.seen = (peer(names=("sanlock host 2", "")),)
-    assert not works(await site.asks(asker=Asker(True, (), site.node.there[SECOND])))
+    assert not works(await site.asks(asker=MarkCaller(True, (), site.node.there[SECOND])))
 
 
 # -- QEMU --------------------------------------------------------------------------------------------------------------
@@ -388,9 +388,9 @@ def test_only_an_open_by_the_hosts_own_program_counts_as_qemu(site, court, monke
     program = Path("/bin/sh").resolve() if lacks == "the file" else running
     if lacks != "the name":
         monkeypatch.setattr(askers, "is_qemu", lambda name: name == program.name)
-    monkeypatch.setattr(askers, "_PLACES", () if lacks == "the place" else (str(program.parent),))
-    describe = callers.describe
-    monkeypatch.setattr(callers, "describe", lambda *a, **k: replace(describe(*a, **k), exe=str(program)))
+    monkeypatch.setattr(askers, "_TRUSTED_DIRS", () if lacks == "the place" else (str(program.parent),))
+    describe = callers.read_caller
+    monkeypatch.setattr(callers, "read_caller", lambda *a, **k: replace(describe(*a, **k), exe=str(program)))
     site.store.seen = ()
     asked = (mount if lacks == "an open" else entry)(tid=os.getpid(), tgid=os.getpid(), comm=b"qemu-system-x86")
     assert court.judge(asked)[1].veto == ("lvm-system-id" if lacks else "")
@@ -424,8 +424,8 @@ async def test_a_mark_that_is_being_written_cannot_be_cleared(site):
 @pytest.mark.parametrize("then", ["stands still", "is written", "cannot be read"])
 @story
 async def test_the_record_of_a_clean_umount_stays_unless_the_command_succeeds(site, then):
-    cleans = site.node.leases.vetoes.cleans
-    cleans.granted(Granted(1, (), True, (CleanRelease(B, "node-1", "noon", "clean"),)))
+    cleans = site.node.leases.mark_checker.clean_releases
+    cleans.on_grant(Granted(1, (), True, (CleanRelease(B, "node-1", "noon", "clean"),)))
     site.content = lambda now_s: mmp("stranger", beat=1 + now_s * (then == "is written"))
     first = await site.clear()
     assert not first["cleared"] and not site.notices

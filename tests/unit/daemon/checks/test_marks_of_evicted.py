@@ -10,11 +10,11 @@ from lab_marks import PV, mmp
 from lab_node import OTHER, SECOND, B
 from lab_reserving import story
 
-from enforcer.daemon.leases.grant.foresight import foreseen
-from enforcer.daemon.leases.grant.sharing import Want
-from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
-from enforcer.model.reservations.roster import Member, Role, boot_of
-from enforcer.stores.claims import refusal
+from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
+from enforcer.model.lease import Denied, HeldLease, LeaseStatus, Liveness
+from enforcer.model.reservations.roster import RosterMember, RosterRole, boot_of
+from enforcer.stores.claims import make_refusal
 from tools.rig.disks import Does
 
 HOST = "db2.lab"
@@ -24,9 +24,9 @@ HOST = "db2.lab"
 @story
 async def test_an_eviction_in_the_roster_excuses_the_marks_of_that_node(node, owner):
     node.disks.write(SECOND, 0, mmp(owner, written_s=time.time()))
-    node.store.members[B.lun] = (Member(*boot_of(OTHER), 7, Role.BARRED, host=HOST),)
+    node.store.members[B.lun] = (RosterMember(*boot_of(OTHER), 7, RosterRole.BARRED, host=HOST),)
     assert (await node.refused(node.there[SECOND])).veto == "ext4-mmp"
-    node.store.members[B.lun] = (Member(*boot_of(OTHER), 7, Role.EVICTED, host=HOST),)
+    node.store.members[B.lun] = (RosterMember(*boot_of(OTHER), 7, RosterRole.EVICTED, host=HOST),)
     await node.take(node.there[SECOND])
 
 
@@ -40,8 +40,8 @@ async def test_a_lease_that_has_gone_excuses_the_mark_with_its_host_name(node):
 
 
 async def before_eviction(node, want=None, liveness=Liveness.PREEMPTIBLE):
-    denied = refusal((HeldLease(node.store.hold(B, facts={"host": HOST}), liveness),))
-    return await foreseen(node.leases.vetoes, denied, [B], want or Want())
+    denied = make_refusal((HeldLease(node.store.hold(B, facts={"host": HOST}), liveness),))
+    return await check_before_eviction(node.leases.mark_checker, denied, [B], want or LeaseTerms())
 
 
 @pytest.mark.parametrize(("mark", "veto"), [(mmp(HOST), None), (mmp("stranger"), "ext4-mmp"), (PV, "lvm-system-id")])
@@ -56,18 +56,18 @@ async def test_only_a_mark_that_the_eviction_would_not_excuse_prevents_it(node, 
 @story
 async def test_an_outdated_map_prevents_it_too(node):
     async def check(_reads):
-        return Denied(Standing.UNKNOWN, "its map is old", remedy="lvchange --refresh")
+        return Denied(LeaseStatus.UNKNOWN, "its map is old", remedy="lvchange --refresh")
 
-    assert (await before_eviction(node, Want(check=check))).remedy == "lvchange --refresh"
+    assert (await before_eviction(node, LeaseTerms(check=check))).remedy == "lvchange --refresh"
 
 
 @story
-async def test_a_disk_that_cannot_be_read_prevents_nothing_and_a_live_holder_costs_no_look(node):
+async def test_a_disk_that_cannot_be_read_prevents_nothing_and_a_live_holder_costs_no_read(node):
     assert await before_eviction(node, liveness=Liveness.LIVE) is None and node.looked() == []
     node.disks.fail(Does.MARKS, SECOND)
 
     async def check(_reads):
-        return Denied(Standing.UNKNOWN, "its group cannot be read", unread=True)
+        return Denied(LeaseStatus.UNKNOWN, "its group cannot be read", unread=True)
 
-    assert await before_eviction(node, Want(check=check)) is None
+    assert await before_eviction(node, LeaseTerms(check=check)) is None
     assert await before_eviction(node) is None

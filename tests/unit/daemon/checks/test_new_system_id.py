@@ -50,7 +50,7 @@ def test_the_lease_of_a_volume_leaves_it_to_the_round(tmp_path, published, monke
     async def scenario(host):
         await host.activate(0)
         rename(host)
-        monkeypatch.setattr(system_id, "learn", learn := Mock(wraps=system_id.learn))
+        monkeypatch.setattr(system_id, "read_system_ids", learn := Mock(wraps=system_id.read_system_ids))
         assert await host.mount(map_of(0))
         assert not learn.called
         await host.pass_s(EVERY_S)
@@ -66,7 +66,7 @@ def test_the_rounds_go_on_after_a_failed_read_of_the_settings(tmp_path, publishe
     async def scenario(host):
         rename(host)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(system_id, "learn", fail)
+            patch.setattr(system_id, "read_system_ids", fail)
             assert await host.mount(BLANK)
         await host.pass_s(EVERY_S)
         await until_published(published)

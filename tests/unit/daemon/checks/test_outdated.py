@@ -14,16 +14,16 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.outdated_remedies import describe
 from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import Grip, Hold
+from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.health import own
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId
-from enforcer.model.lease import UNHEARD, HeldLease, Holder, Lease, Liveness
+from enforcer.model.lease import UNREPORTED, HeldLease, Holder, Lease, Liveness
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
-from enforcer.storage.pools.zfs import Config, zfs_pool
+from enforcer.storage.pools.zfs import ZfsConfig, zfs_pool
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine, Mount, lv_uuid
 from tools.rig.tables import DictTables
@@ -68,17 +68,17 @@ class Standby(Machine):
             run_dir=None,
             alone=False,
         )
-        self.devices.scanner.rescan()
-        self.devices.uses.older.begin(self.disks.is_open)
+        self.devices.scanner.initial_scan()
+        self.devices.uses.older.start(self.disks.is_open)
         self.watch = OutdatedWatch(self.stacks, self.devices, self.tables, self.disks, ME, lambda *_: None)
 
     def hears(self, lease: Lease = THEIRS, liveness: Liveness = Liveness.LIVE) -> list[dict]:
         self.start()
-        asyncio.run(self.watch.hear_refusal(self.devices.known[SDA].device, [HeldLease(lease, liveness)]))
+        asyncio.run(self.watch.on_refusal(self.devices.known[SDA].device, [HeldLease(lease, liveness)]))
         return self.listed()
 
     def listed(self) -> list[dict]:
-        return describe(self.watch.review(), self.devices.catalogue)
+        return describe(self.watch.forget_stopped(), self.devices.catalogue)
 
     def entry(self, name: str):
         return self.tables.guard.get(self.number(name).to_kernel())
@@ -101,7 +101,7 @@ def standby(tmp_path: Path) -> Standby:
         (replace(THEIRS, mode=Mode.PR), Liveness.LIVE, False),
         (replace(THEIRS, resource=SECOND), Liveness.LIVE, False),
         (replace(THEIRS, resource=ResourceId(LUN.lun, ("vg",))), Liveness.LIVE, False),
-        (replace(THEIRS, holder=Holder(OTHER.node, f"{UNHEARD}1", "")), Liveness.STRANDED, False),
+        (replace(THEIRS, holder=Holder(OTHER.node, f"{UNREPORTED}1", "")), Liveness.STRANDED, False),
         (replace(THEIRS, holder=replace(ME, boot_id="before")), Liveness.STRANDED, False),
     ],
 )
@@ -124,7 +124,7 @@ def test_a_map_is_outdated_unless_it_is_passive(standby: Standby, target: str, o
 
 def test_a_cluster_filesystem_is_not_outdated_but_any_other_is(standby: Standby, monkeypatch) -> None:
     monkeypatch.setattr(OutdatedWatch, "_seems_mounted", lambda _, device: device.dev == SDA)
-    monkeypatch.setattr(OutdatedWatch, "_runs", lambda *_: True)
+    monkeypatch.setattr(OutdatedWatch, "_is_running", lambda *_: True)
     standby.write("sys/fs/gfs2/c:fs/id", "8:0\n")
     standby.write("sys/fs/gfs2/c:fs/lock_module/proto_name", "lock_dlm\n")
     assert not standby.hears()
@@ -135,7 +135,7 @@ def test_a_cluster_filesystem_is_not_outdated_but_any_other_is(standby: Standby,
 def test_a_thin_pool_with_a_mounted_volume_is_one_stack_that_is_stopped_from_the_top(standby: Standby) -> None:
     standby.thin_pool()
     standby.ext4("dm-3", mounted=True)
-    (found,) = (x for x in own.of_status({"outdated": standby.hears()}) if x.code == "outdated-stack")
+    (found,) = (x for x in own.node_findings({"outdated": standby.hears()}) if x.code == "outdated-stack")
     stop = "umount -A /dev/mapper/vg-v && lvchange -y -an vg/v && lvchange -y -an vg/pool"
     wipe = "dmsetup wipe_table --noflush --nolockfs vg-pool_tmeta vg-pool_tdata"
     assert found.subject == "vg/pool" and found.message.startswith("the thin pool vg/pool is outdated")
@@ -165,7 +165,7 @@ def test_under_a_lease_of_the_whole_disk_the_kernel_passes_only_the_plain_volume
     standby.thin_pool()
     standby.map(4, "vg-plain", lv_uuid("x"), "linear", "sda")
     standby.hears()
-    standby.devices.entries.set_grips({LUN: Grip(Hold.LIVE, 8)})
+    standby.devices.entries.set_leases({LUN: GuardLease(GuardLeaseState.LIVE, 8)})
     states = [GuardState(standby.entry(name).state).name for name in ("dm-2", "dm-3", "dm-4", "sda")]
     assert states == ["FREE", "FREE", "LIVE", "LIVE"] and standby.entry("sda").flags & GuardFlag.ASKS
     for name in ("dm-3", "dm-2"):
@@ -200,18 +200,20 @@ def test_a_btrfs_is_outdated_on_all_members_and_under_its_own_number(standby: St
     standby.btrfs(bytes(16), "sda", "sdb")
     standby.show_mounts([Mount(1, own_number, "/srv", "/dev/sdb", "btrfs")])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("enforcer.storage.mounts.node", lambda _, path: [standby.number(path.decode()[5:])])
+        patch.setattr("enforcer.storage.mounts.device_at", lambda _, path: [standby.number(path.decode()[5:])])
         assert [each["stop"] for each in standby.hears()] == ["umount -A /dev/sdb"]
     standby.start()
     assert standby.tables.guard.get(own_number.to_kernel()).state == GuardState.FREE
-    assert standby.stacks.under(standby.devices.known[standby.number("sdb")].device)
+    assert standby.stacks.layer_under(standby.devices.known[standby.number("sdb")].device)
     standby.btrfs(bytes(16))
     assert not standby.listed() and standby.tables.guard.get(own_number.to_kernel()) is None
 
 
 def test_a_zfs_pool_is_outdated_until_it_is_imported_again(standby: Standby, monkeypatch) -> None:
-    monkeypatch.setattr(standby.disks.zfs, "all", lambda: {b"tank": Config(zfs_pool(1, b"tank"), (b"/dev/sda",))})
-    monkeypatch.setattr("enforcer.storage.mounts.node", lambda *_: [SDA])
+    monkeypatch.setattr(
+        standby.disks.zfs, "configs", lambda: {b"tank": ZfsConfig(zfs_pool(1, b"tank"), (b"/dev/sda",))}
+    )
+    monkeypatch.setattr("enforcer.storage.mounts.device_at", lambda *_: [SDA])
     standby.write("proc/spl/kstat/zfs/tank/iostats", "31 1 0x01 18 4896 100 200\n")
     (stack,) = standby.hears()
     assert (stack["stop"], stack["start"]) == ("zpool export tank", "zpool import -o cachefile=none tank")
@@ -234,5 +236,5 @@ def test_only_a_daemon_of_the_same_boot_takes_the_list_over(standby: Standby) ->
 
 
 def test_a_command_is_never_shown_cut_short() -> None:
-    (found, *_) = (x for x in own.of_status({"outdated": [{"stop": "x" * 2000}]}) if x.code == "outdated-stack")
+    (found, *_) = (x for x in own.node_findings({"outdated": [{"stop": "x" * 2000}]}) if x.code == "outdated-stack")
     assert "xxx" not in found.remedy and "outdated[].stop of enforcer status --json" in found.remedy

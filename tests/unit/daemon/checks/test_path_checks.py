@@ -13,14 +13,14 @@ from lab_node import ME, SAN, Store, run
 from lab_waiting import HANG_S, LONG_S, in_vain, until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.workers import Workers
+from enforcer.daemon.base.workers import WorkerPool
 from enforcer.daemon.checks import paths as path_checks
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.reservations.lease_reservations import Reservations
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Denied, Granted
 from enforcer.policy.rules import Defaults, Policy
@@ -39,15 +39,15 @@ class Array(LabDisks):
 
     def __init__(self, root):
         super().__init__(root)
-        self.behind, self.silent, self.asked, self.answers = {}, set(), [], threading.Event()
+        self.resolve_path, self.silent, self.asked, self.answers = {}, set(), [], threading.Event()
 
     def inquiry(self, dev, code):
         self.asked.append(dev)
         if dev in self.silent:
             self.answers.wait(HANG_S)
-        if dev not in self.behind:
+        if dev not in self.resolve_path:
             return super().inquiry(dev, code)
-        if (name := self.behind[dev]) is None:
+        if (name := self.resolve_path[dev]) is None:
             return b"\x7f\0\0\0"  # no logical unit
         return page83(naa(name.removeprefix("wwn-0x"))) if name and code == 0x83 else page(code, name.encode())
 
@@ -75,7 +75,9 @@ class Host:
         )
         client = LeaseClient(self.store, ME, lambda: None, multi_attached=None)
         paths = PathChecks(self.devices, self.array, lambda _kind, sentence: self.alarms.append(sentence), killed=())
-        self.leases = lab_leases(client, self.devices, Uses(tables, self.array), self.array, reservations, paths=paths)
+        self.leases = lab_leases(
+            client, self.devices, UseCounts(tables, self.array), self.array, reservations, paths=paths
+        )
         for dev in identities.devices():
             self.array.write(dev, 0, b"")
             self.devices.scanner.classify(dev)
@@ -90,7 +92,7 @@ class Host:
     async def rounds_until(self, true):
         async with asyncio.timeout(LONG_S):
             while not true():
-                await self.leases.paths.once()
+                await self.leases.paths.run_once()
                 await asyncio.sleep(0.002)
 
 
@@ -109,7 +111,7 @@ def test_all_paths_are_asked_before_a_new_lease(host):
 @pytest.mark.parametrize("wrong", [SDA, SDB])
 def test_one_path_to_another_lun_refuses_before_the_store_is_asked(host, monkeypatch, wrong):
     monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
-    host.array.behind[wrong] = C
+    host.array.resolve_path[wrong] = C
     denied, name = run(host.ask()), host.devices.known[wrong].device.name
     assert denied.veto == "identity" and f"{C} behind {name}" in denied.reason and A in denied.reason
     assert f"for d in {name};" in denied.remedy and "rescan-scsi-bus.sh" in denied.remedy
@@ -119,14 +121,14 @@ def test_one_path_to_another_lun_refuses_before_the_store_is_asked(host, monkeyp
 @pytest.mark.parametrize("how", ["mapped back", "deleted"])
 def test_the_warning_about_a_path_ends_with_its_cause(host, how):
     async def scenario():
-        host.array.behind = {SDA: C, SDB: C}
+        host.array.resolve_path = {SDA: C, SDB: C}
         assert isinstance(await host.ask(), Denied)
         await until(lambda: len(host.leases.paths.warnings()) == 2)
         if how == "deleted":
             for name in ("sda", "sdb"):
                 shutil.rmtree(host.machine.dirs[name])
         else:
-            host.array.behind.clear()
+            host.array.resolve_path.clear()
         await host.rounds_until(lambda: not host.leases.paths.warnings())
 
     run(scenario())
@@ -138,7 +140,7 @@ def test_one_answer_is_enough_and_none_is_not(host, how):
         if how == "down":
             host.state(name).write_text("transport-offline\n")
         else:
-            host.array.behind[dev] = None if how == "no LUN" else ""
+            host.array.resolve_path[dev] = None if how == "no LUN" else ""
 
     async def scenario():
         silence("sdb", SDB)
@@ -152,7 +154,7 @@ def test_one_answer_is_enough_and_none_is_not(host, how):
 
 def test_a_path_that_cannot_be_opened_confirms_nothing(host):
     host.array.remove(SDD)
-    assert "no path confirms" in run(host.leases.paths.against(host.devices.known[SDD].device, LONG_S)).reason
+    assert "no path confirms" in run(host.leases.paths.check(host.devices.known[SDD].device, LONG_S)).reason
 
 
 @pytest.mark.parametrize("older", [False, True], ids=["usable", "of an older use that is not proved"])
@@ -160,11 +162,11 @@ def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(hos
     async def scenario():
         host.state("sdb").write_text("transport-offline\n")
         if older:
-            host.devices.classifier.note_use(SDA, Usage(written=True))
-            assert await host.leases.take_in_use(host.devices.known[SDA].device, budget_s=LONG_S) is None
+            host.devices.classifier.record_use(SDA, Usage(written=True))
+            assert await host.leases.acquire_for_existing_use(host.devices.known[SDA].device, budget_s=LONG_S) is None
         else:
             assert isinstance(await host.ask(), Granted)
-        host.array.behind[SDB] = C
+        host.array.resolve_path[SDB] = C
         host.state("sdb").write_text("running\n")
         await host.rounds_until(lambda: host.alarms)
         assert host.state("sdb").read_text() == "offline\n" and not host.state("sda").exists()
@@ -174,14 +176,14 @@ def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(hos
 
 def test_a_path_whose_name_this_node_cannot_read_stays_online(host, monkeypatch):
     async def scenario():
-        host.devices.classifier.note_use(SDB, Usage(mounted_at=["/srv"]))
+        host.devices.classifier.record_use(SDB, Usage(mounted_at=["/srv"]))
         assert isinstance(await host.ask(), Granted)
         host.machine.write(host.machine.dirs["sdb"] / "device/vpd_pg83", b"\0\x83\0\x40\1")
-        host.array.behind[SDB] = A
-        await host.devices.scanner.look_at([SDB])
+        host.array.resolve_path[SDB] = A
+        await host.devices.scanner.scan([SDB])
         assert host.devices.known[SDB].device.problem and host.devices.known[SDB].device.resources
         monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
-        assert await host.leases.paths.against(host.devices.known[SDA].device, LONG_S) is None
+        assert await host.leases.paths.check(host.devices.known[SDA].device, LONG_S) is None
         assert not host.alarms and not host.leases.paths.warnings()
 
     run(scenario())
@@ -189,17 +191,17 @@ def test_a_path_whose_name_this_node_cannot_read_stays_online(host, monkeypatch)
 
 def test_a_request_without_time_left_blames_no_healthy_path(host, monkeypatch):
     monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
-    assert run(host.leases.paths.against(host.devices.known[SDA].device, -1)) is None
+    assert run(host.leases.paths.check(host.devices.known[SDA].device, -1)) is None
 
 
 def test_wrong_paths_keep_no_path_of_a_leased_lun_from_being_asked(host, monkeypatch):
     async def scenario():
-        monkeypatch.setattr(path_checks, "AT_ONCE", 1)
-        host.array.behind = {SDD: C}
+        monkeypatch.setattr(path_checks, "MAX_PATHS_PER_ROUND", 1)
+        host.array.resolve_path = {SDD: C}
         host.state("sdb").write_text("transport-offline\n")
         assert isinstance(await host.ask(SDD), Denied) and isinstance(await host.ask(), Granted)
         host.state("sdb").write_text("running\n")
-        await host.leases.paths.once()
+        await host.leases.paths.run_once()
         await until(lambda: SDB in host.array.asked)
 
     run(scenario())
@@ -231,7 +233,7 @@ def test_a_healthy_lun_is_leased_while_a_hundred_others_hang(tmp_path):
         host.array.silent.add(DevNum(65, 100 + n))
 
     async def scenario():
-        asyncio.get_running_loop().set_default_executor(Workers())
+        asyncio.get_running_loop().set_default_executor(WorkerPool())
         waiting = [asyncio.create_task(host.ask(dev)) for dev in host.array.silent]
         try:
             await until(lambda: len(set(host.array.asked)) == 100)
@@ -259,10 +261,10 @@ def test_the_loop_sleeps_until_a_path_is_due(host, monkeypatch, cause):
             host.state("sdb").write_text("transport-offline\n")
         assert isinstance(await host.ask(), Granted)
         await asyncio.sleep(0.02)
-        host.array.behind[SDB] = C
+        host.array.resolve_path[SDB] = C
         host.state("sdb").write_text("running\n")
         if cause == "its map has changed":
-            host.leases.paths.ask_again([SDB])
+            host.leases.paths.schedule_recheck([SDB])
         await until(lambda: host.alarms)
         running.cancel()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from enforcer import settings
-from enforcer.daemon.config.backends import Guarantees, make_access, make_store
+from enforcer.daemon.config.backends import GuaranteeSource, make_access, make_store
 from enforcer.model.lease import Holder
 
 
@@ -26,5 +26,5 @@ def test_a_store_says_how_long_it_may_call_a_node_live_that_was_switched_off(
 ) -> None:
     chosen = settings.parse(f'[store]\n{store}\n[paths]\nstate_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n')
     me = Holder("node-1", "boot-1", "s1")
-    made = make_store(chosen, me, make_access(chosen), Guarantees(sources=None))
+    made = make_store(chosen, me, make_access(chosen), GuaranteeSource(sources=None))
     assert gone_after_s <= made.gone_after_s <= gone_after_s + 10

@@ -23,17 +23,17 @@ from lab_node import run
 from lab_waiting import until
 
 from enforcer import settings
-from enforcer.daemon.assembly import put_together
-from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.assembly import assemble
+from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.config import files
-from enforcer.daemon.wiring.core import Start
+from enforcer.daemon.wiring.core import StartOptions
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper
 from enforcer.node.identity import write_session
 from enforcer.node.keeper_state import read_state, write_state
 from enforcer.node.session import SessionFacts
 from enforcer.settings import SECTIONS, SETTINGS, membership
-from enforcer.settings.changes import CHANGES, DAEMON, KEEPER, Step, change_of
+from enforcer.settings.changes import CHANGES, DAEMON, KEEPER, ApplyStep, change_of
 from enforcer.util.errors import BadConfiguration
 
 SAME = {"policy_differs": False, "not_reloaded": [], "mistakes": []}
@@ -122,10 +122,12 @@ class Node:
                 await task
 
     @asynccontextmanager
-    async def serving(self, change: Callable[[Start], Start] = lambda start: start) -> AsyncIterator[None]:
-        start = change(Start(settings.load(self.file), pinned=False, root=self.where / "root"))
+    async def serving(
+        self, change: Callable[[StartOptions], StartOptions] = lambda start: start
+    ) -> AsyncIterator[None]:
+        start = change(StartOptions(settings.load(self.file), pinned=False, root=self.where / "root"))
         async with AsyncExitStack() as stack:
-            self.parts = await put_together(start, self.lab.gate.in_force(), Tasks(), stack)
+            self.parts = await assemble(start, self.lab.gate.in_force(), DaemonTasks(), stack)
             yield
 
     def play(self, scenario: Callable[[], Awaitable[None]]) -> None:
@@ -146,7 +148,7 @@ class Node:
         return {each["setting"]: (each["step"], each["programs"]) for each in (await self.status())["pending"]}
 
     async def codes(self) -> set[str]:
-        return CODES & {finding.code for finding in own.of_status(await self.status())}
+        return CODES & {finding.code for finding in own.node_findings(await self.status())}
 
 
 @pytest.fixture
@@ -168,7 +170,9 @@ def test_every_setting_has_its_step_and_is_tried() -> None:
 def test_the_manual_gives_each_setting_its_step() -> None:
     page = (Path(__file__).parents[4] / "docs/man/enforcer.toml.5").read_text()
     paragraphs = page.partition(".SH CHANGES")[2].split(".TP\n")[1:]
-    words = {step: re.findall(r"[\w\[\]]+", text.splitlines()[1]) for step, text in zip(Step, paragraphs, strict=False)}
+    words = {
+        step: re.findall(r"[\w\[\]]+", text.splitlines()[1]) for step, text in zip(ApplyStep, paragraphs, strict=False)
+    }
     for name, (step, _) in CHANGES.items():
         section, key = name.split(".")
         confirmed = name in ("store.kind", "store.cluster", "store.device")
@@ -201,12 +205,13 @@ async def tried(node: Node, before: dict[str, object], edit: dict[str, object]) 
     node.configure(before | edit)
     status = await node.status()
     assert "hunter2" not in json.dumps(status)
-    if step is Step.RELOAD:
+    if step is ApplyStep.RELOAD:
         assert (status["files"]["not_reloaded"], status["pending"]) == (names, [])
         assert (await node.reload())["pending"] == []
         assert await node.codes() == set(), names
     else:
-        of_other_store = names[0].startswith("store.") and step in (Step.SESSION, Step.REBOOT)  # etcd, sanlock
+        # Etcd, sanlock.
+        of_other_store = names[0].startswith("store.") and step in (ApplyStep.SESSION, ApplyStep.REBOOT)
         shown = "restart" if of_other_store else step
         expected = [{"setting": names[0], "step": shown, "programs": [p for p in programs if p in (KEEPER, DAEMON)]}]
         assert (status["files"], status["pending"]) == (SAME, expected)
@@ -272,7 +277,7 @@ def test_no_restart_is_named_that_would_apply_another_setting_unsafely(node: Nod
         write_session(node.where / "run", SessionFacts(1, 1, 30))
         pending = await node.pending()
         assert (pending["store.renew"][0], pending["store.ttl"][0]) == (step, step.replace("drain", "session"))
-        (ttl,) = (each for each in own.of_status(await node.status()) if each.code == "ttl-pending")
+        (ttl,) = (each for each in own.node_findings(await node.status()) if each.code == "ttl-pending")
         assert ttl.remedy.endswith("systemctl reboot" if step == "reboot" else "new-session")
 
     node.configure(ETCD)
@@ -295,7 +300,7 @@ def test_a_restart_does_not_hide_that_the_gate_is_pinned_elsewhere(node: Node) -
 def test_a_reload_of_the_daemon_alone_leaves_the_endpoints_of_the_keeper(node: Node) -> None:
     async def scenario() -> None:
         node.configure(ETCD | {"store.endpoints": ["{nobody}", "{nobody}/"]})
-        await node.parts.reload.now()
+        await node.parts.reload.reload()
         assert (await node.status())["files"]["not_reloaded"] == ["store.endpoints"]
         node.keeper.reload()
         assert await node.codes() == set()
@@ -336,7 +341,7 @@ def test_the_session_s_ttl_is_shown_and_counts_for_the_takeover(node: Node) -> N
             write_session(node.where / "run", SessionFacts(1, 1, 20))
             status = await node.status()
             assert (status["store"]["ttl_s"], status["lost"]["worst_takeover_s"]) == (20, 25.5)
-            (finding,) = (each for each in own.of_status(status) if each.code in CODES)
+            (finding,) = (each for each in own.node_findings(status) if each.code in CODES)
             assert finding.code == "ttl-pending" and finding.remedy.endswith("enforcer store new-session")
 
     node.configure(ETCD | {"store.ttl": "120s"})
@@ -381,7 +386,7 @@ def test_an_edited_policy_differs_until_the_reload_if_it_means_something_else(
 
 
 @pytest.mark.parametrize("name", ["policy.d/90-default.toml", "enforcer.toml"])
-def test_a_failed_reload_shows_the_place_of_the_mistake_and_quotes_nothing(
+def test_a_failed_reload_shows_the_place_of_the_error_and_quotes_nothing(
     node: Node, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -401,7 +406,7 @@ def test_a_failed_reload_shows_the_place_of_the_mistake_and_quotes_nothing(
 
 
 def test_options_of_the_command_line_are_no_difference(node: Node) -> None:
-    def with_options(start: Start) -> Start:
+    def with_options(start: StartOptions) -> StartOptions:
         paths = replace(start.settings.paths, policy_dirs=(str(node.where / "policy.d"),))
         return replace(start, settings=replace(start.settings, paths=paths), audit_only=True, policy_given=True)
 
@@ -418,12 +423,12 @@ def test_options_of_the_command_line_are_no_difference(node: Node) -> None:
 def test_the_daemon_notices_an_edit_unasked_and_parses_only_what_has_changed(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looks: list[files.Files] = []
+    looks: list[files.ConfigFileWatch] = []
     parsed: list[object] = []
-    look = files.Files._look
+    look = files.ConfigFileWatch._check
     load = files.load_policy
     monkeypatch.setattr(files, "_EVERY_S", 0.01)
-    monkeypatch.setattr(files.Files, "_look", lambda self, taken: (look(self, taken), looks.append(self)))
+    monkeypatch.setattr(files.ConfigFileWatch, "_check", lambda self, taken: (look(self, taken), looks.append(self)))
     monkeypatch.setattr(files, "load_policy", lambda *args, **more: parsed.append(args) or load(*args, **more))
 
     async def scenario() -> None:
@@ -435,7 +440,7 @@ def test_the_daemon_notices_an_edit_unasked_and_parses_only_what_has_changed(
         count = len(looks)
         await until(lambda: len(looks) > count + 2)
         assert len(parsed) <= 2  # the edit may have come between a stamp and its parse
-        await node.parts.reload.now()
+        await node.parts.reload.reload()
         assert not looks[0].found.policy_differs
 
     node.play(scenario)

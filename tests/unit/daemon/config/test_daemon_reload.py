@@ -15,7 +15,7 @@ from lab_node import run
 from lab_waiting import until
 
 from enforcer import settings
-from enforcer.daemon.config.reload import Configuration
+from enforcer.daemon.config.reload import DaemonConfiguration
 from enforcer.util.errors import BadConfiguration
 
 ONE, TWO = "http://192.0.2.1:2379", "http://192.0.2.2:2379"
@@ -34,8 +34,8 @@ def write(where: Path, endpoint: str, implicit: str) -> Path:
 
 
 @pytest.fixture
-def files(tmp_path: Path) -> Configuration:
-    return Configuration(settings.load(write(tmp_path, ONE, "allow")), audit_only=False, policy_given=False)
+def files(tmp_path: Path) -> DaemonConfiguration:
+    return DaemonConfiguration(settings.load(write(tmp_path, ONE, "allow")), audit_only=False, policy_given=False)
 
 
 def endpoint(files: Any) -> str:
@@ -43,18 +43,18 @@ def endpoint(files: Any) -> str:
     return f"http://{found}"
 
 
-def test_both_are_read_again(files: Configuration, tmp_path: Path) -> None:
+def test_both_are_read_again(files: DaemonConfiguration, tmp_path: Path) -> None:
     assert (endpoint(files), str(files.first_policy.defaults.implicit)) == (ONE, "allow")
     write(tmp_path, TWO, "deny")
-    fresh = run(files.read_again(2))
+    fresh = run(files.reload(2))
     assert (endpoint(files), str(fresh.defaults.implicit), fresh.generation) == (TWO, "deny", 2)
 
 
 @pytest.mark.parametrize(("wanted", "implicit"), [("htp://x", "deny"), (TWO, "denied")])
-def test_a_mistake_in_one_leaves_both(files: Configuration, tmp_path: Path, wanted: str, implicit: str) -> None:
+def test_an_error_in_one_leaves_both(files: DaemonConfiguration, tmp_path: Path, wanted: str, implicit: str) -> None:
     write(tmp_path, wanted, implicit)
     with pytest.raises(BadConfiguration, match=rf"{tmp_path}/\S+:\d+: "):
-        run(files.read_again(2))
+        run(files.reload(2))
     assert endpoint(files) == ONE
 
 
@@ -63,7 +63,7 @@ def test_connections_to_the_store_of_before_are_dropped_where_they_are_used(file
     dropped = []
     files.access._client._idle["one"] = [SimpleNamespace(abort=lambda: dropped.append(asyncio.get_running_loop()))]
     write(tmp_path, TWO, "allow")
-    run(files.read_again(2))
+    run(files.reload(2))
     assert len(dropped) == 1
 
 
@@ -74,11 +74,11 @@ def test_a_new_policy_is_in_force_everywhere(tmp_path: Path, caplog: pytest.LogC
         async with AsyncExitStack() as stack:
             parts = await lab.start(stack)
             lab.policy("deny")
-            await parts.reload.now()
+            await parts.reload.reload()
             assert (parts.policy.now.generation, str(parts.policy.now.defaults.implicit)) == (2, "deny")
             assert (await lab.ask("status"))["generation"] == 2
             lab.policy("denied")
-            parts.reload.soon()
+            parts.reload.reload_in_background()
             await until(lambda: "was not reloaded" in caplog.text)
             assert parts.policy.now.generation == 2
 

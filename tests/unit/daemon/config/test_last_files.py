@@ -12,13 +12,15 @@ from test_daemon_reload import ONE, TWO, endpoint, write
 
 from enforcer import settings
 from enforcer.daemon.config import last_policy
-from enforcer.daemon.config.reload import Configuration
+from enforcer.daemon.config.reload import DaemonConfiguration
 from enforcer.linux.files import atomic_file
 from enforcer.util.errors import BadConfiguration
 
 
 def start(place, *, audit_only=False, given=False):
-    return Configuration(settings.for_start(place / "enforcer.toml"), audit_only=audit_only, policy_given=given)
+    return DaemonConfiguration(
+        settings.load_for_start(place / "enforcer.toml"), audit_only=audit_only, policy_given=given
+    )
 
 
 def in_force(files):
@@ -29,7 +31,7 @@ def in_force(files):
     ("url", "implicit", "wanted"),
     [("htp://x", "allow", (ONE, "allow")), (TWO, "alow", (TWO, "deny")), ("htp://x", "alow", (ONE, "deny"))],
 )
-def test_the_copy_stands_in_for_the_file_with_the_mistake_at_each_start(tmp_path, caplog, url, implicit, wanted):
+def test_the_copy_stands_in_for_the_file_with_the_error_at_each_start(tmp_path, caplog, url, implicit, wanted):
     write(tmp_path, ONE, "deny")
     start(tmp_path)
     write(tmp_path, url, implicit)
@@ -38,7 +40,7 @@ def test_the_copy_stands_in_for_the_file_with_the_mistake_at_each_start(tmp_path
 
 
 @pytest.mark.parametrize(("url", "implicit"), [("htp://x", "deny"), (ONE, "alow")])
-def test_without_a_copy_the_mistake_ends_the_start(tmp_path, url, implicit):
+def test_without_a_copy_the_error_ends_the_start(tmp_path, url, implicit):
     write(tmp_path, url, implicit)
     with pytest.raises(BadConfiguration, match=r"\.toml:\d+: "):
         start(tmp_path)
@@ -48,15 +50,15 @@ def test_only_a_reload_that_succeeds_renews_the_copies(tmp_path):
     write(tmp_path, ONE, "allow")
     files = start(tmp_path)
     write(tmp_path, TWO, "deny")
-    run(files.read_again(2))
+    run(files.reload(2))
     write(tmp_path, ONE, "alow")
     with pytest.raises(BadConfiguration):
-        run(files.read_again(3))
+        run(files.reload(3))
     write(tmp_path, "htp://x", "alow")
     assert in_force(start(tmp_path)) == (TWO, "deny")
 
 
-def test_a_directory_of_the_policy_that_has_gone_is_a_mistake_too(tmp_path):
+def test_a_directory_of_the_policy_that_has_gone_is_an_error_too(tmp_path):
     write(tmp_path, ONE, "deny")
     start(tmp_path)
     shutil.rmtree(tmp_path / "policy.d")
@@ -77,19 +79,19 @@ def test_a_trial_neither_leaves_its_policy_to_the_service_nor_gets_that_of_the_s
 @pytest.mark.parametrize("damage", [b"", b"[]", b'{"files": [["a", "[[rule"]]}', b'{"files": [["a", 1]]}', b"\xff"])
 def test_a_damaged_copy_leaves_the_message_of_the_real_file(tmp_path, damage):
     write(tmp_path, ONE, "deny")
-    last_policy.file_for(start(tmp_path).taken.settings).write_bytes(damage)
+    last_policy.file_for(start(tmp_path).loaded.settings).write_bytes(damage)
     write(tmp_path, ONE, "alow")
     with pytest.raises(BadConfiguration, match=r"90-default\.toml:2"):
         start(tmp_path)
 
 
-def test_only_root_reads_the_copies_and_keeper_and_ways_out_use_them(tmp_path):
+def test_only_root_reads_the_copies_and_keeper_and_offline_commands_use_them(tmp_path):
     file = write(tmp_path, ONE, "deny")
-    copies = settings.last_copy(str(file)), last_policy.file_for(start(tmp_path).taken.settings)
+    copies = settings.last_copy_path(str(file)), last_policy.file_for(start(tmp_path).loaded.settings)
     assert [each.stat().st_mode & 0o777 for each in copies] == [0o600] * 2
     file.write_text("[stor")
-    assert settings.for_start(file, fencing=False).store.endpoints == (ONE,)
-    assert settings.for_repair(file).paths.run_dir == f"{tmp_path}/run"
+    assert settings.load_for_start(file, fencing=False).store.endpoints == (ONE,)
+    assert settings.load_for_repair(file).paths.run_dir == f"{tmp_path}/run"
 
 
 def test_a_full_disk_keeps_no_daemon_from_starting(tmp_path, monkeypatch, caplog):
@@ -105,22 +107,22 @@ def test_a_trial_with_other_settings_leaves_the_copy_of_the_service(tmp_path):
     file = write(tmp_path, ONE, "deny")
     start(tmp_path)
     other = shutil.copy(write(tmp_path, ONE, "allow"), tmp_path / "other.toml")
-    Configuration(settings.for_start(other), audit_only=False, policy_given=False)
+    DaemonConfiguration(settings.load_for_start(other), audit_only=False, policy_given=False)
     assert file == write(tmp_path, ONE, "alow") and in_force(start(tmp_path)) == (ONE, "deny")
 
 
 @pytest.mark.parametrize("fencing", [True, False], ids=["daemon", "keeper"])
-def test_all_programs_choose_the_same_content_also_if_only_the_daemon_reads_the_mistake(tmp_path, fencing):
+def test_all_programs_choose_the_same_content_also_if_only_the_daemon_reads_the_error(tmp_path, fencing):
     file = write(tmp_path, ONE, "deny")
     start(tmp_path)
     text = write(tmp_path, TWO, "deny").read_text()
-    assert settings.for_start(file, fencing=fencing).store.endpoints == (TWO,)
+    assert settings.load_for_start(file, fencing=fencing).store.endpoints == (TWO,)
     file.write_text(text + "[findings]\nacept = []\n")
-    assert settings.for_start(file, fencing=fencing).store.endpoints == (ONE,)
+    assert settings.load_for_start(file, fencing=fencing).store.endpoints == (ONE,)
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_a_mistyped_file_of_the_store_is_a_mistake_too(tmp_path, exists):
+def test_a_mistyped_file_of_the_store_is_an_error_too(tmp_path, exists):
     def name(ca):
         file = write(tmp_path, ONE.replace("http", "https"), "deny")
         file.write_text(file.read_text().replace("[paths]", f'ca = "{tmp_path / ca}"\n[paths]'))
@@ -131,4 +133,4 @@ def test_a_mistyped_file_of_the_store_is_a_mistake_too(tmp_path, exists):
     start(tmp_path)
     name("ca.pme")
     for _ in range(2):
-        assert start(tmp_path).taken.settings.store.ca == str(tmp_path / ("ca.pme" if exists else "ca.pem"))
+        assert start(tmp_path).loaded.settings.store.ca == str(tmp_path / ("ca.pme" if exists else "ca.pem"))

@@ -20,8 +20,8 @@ from lab_waiting import HANG_S, LONG_S, pass_s, until
 from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.control import server
-from enforcer.daemon.control.events import News
-from enforcer.daemon.control.server import MOST_ANSWERS, MOST_PEERS, Control
+from enforcer.daemon.control.events import EventPublisher
+from enforcer.daemon.control.server import MAX_ANSWERS, MAX_PEERS, ControlServer
 
 HERE = Origin("node-1", "boot-1")
 ROOT, MEMBER = 0, 1000
@@ -38,14 +38,14 @@ class Served:
     accepted: int = 0
     answers: int = 0
     log: AuditLog = field(init=False)
-    news: News = field(init=False)
+    news: EventPublisher = field(init=False)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         pass_s(0)
         self.log = AuditLog(self.where / "audit.jsonl", HERE)
-        self.news, reading = News("node-1"), {"large": self.large}
-        daemon = Control(
+        self.news, reading = EventPublisher("node-1"), {"large": self.large}
+        daemon = ControlServer(
             self.where / "sock",
             reading=reading,
             acting={},
@@ -109,8 +109,8 @@ async def time_passes_until(done: Any) -> None:
 def test_root_is_answered_beside_as_many_followers_as_there_may_be(served: Served) -> None:
     async def scenario() -> None:
         async with served.running():
-            peers = [await served.connect(FOLLOW) for _ in range(MOST_PEERS)]
-            await until(lambda: served.followers() == MOST_PEERS)
+            peers = [await served.connect(FOLLOW) for _ in range(MAX_PEERS)]
+            await until(lambda: served.followers() == MAX_PEERS)
             assert (await served.answer(LARGE))["error"] == "too many clients at once"
             assert (await served.answer(LARGE, ROOT))["ok"]
             for peer in peers:
@@ -121,7 +121,7 @@ def test_root_is_answered_beside_as_many_followers_as_there_may_be(served: Serve
     run(scenario())
 
 
-def test_a_follower_who_reads_nothing_is_let_go(served: Served) -> None:
+def test_a_follower_who_reads_nothing_is_disconnected(served: Served) -> None:
     async def scenario() -> None:
         async with served.running():
             peer = await served.connect(FOLLOW)
@@ -134,20 +134,20 @@ def test_a_follower_who_reads_nothing_is_let_go(served: Served) -> None:
     run(scenario())
 
 
-def test_a_subscriber_who_reads_nothing_is_let_go_and_keeps_nobody_else(served: Served) -> None:
+def test_a_subscriber_who_reads_nothing_is_disconnected_and_keeps_nobody_else(served: Served) -> None:
     async def scenario() -> None:
         async with served.running():
             peer = await served.connect(EVENTS)
-            await until(served.news.subscribers)
+            await until(served.news.subscriber_count)
             reader, writer = await asyncio.open_unix_connection(sock=await served.connect(EVENTS))
-            await until(lambda: served.news.subscribers() == 2)
+            await until(lambda: served.news.subscriber_count() == 2)
             for number in range(500):
-                served.news.happens("x", {"much": "y" * 999, "number": number})
+                served.news.emit("x", {"much": "y" * 999, "number": number})
             told = [json.loads(await reader.readline())["event"] for _ in range(501)]
             assert told == ["live", *["x"] * 500]
-            await time_passes_until(lambda: served.news.subscribers() == 1)
+            await time_passes_until(lambda: served.news.subscriber_count() == 1)
             writer.close()
-            await until(lambda: not served.news.subscribers())
+            await until(lambda: not served.news.subscriber_count())
             peer.close()
 
     run(scenario())
@@ -156,12 +156,12 @@ def test_a_subscriber_who_reads_nothing_is_let_go_and_keeps_nobody_else(served: 
 def test_answers_that_nobody_takes_are_few_and_go_after_a_while(served: Served) -> None:
     async def scenario() -> None:
         async with served.running():
-            peers = [await served.connect(LARGE) for _ in range(2 * MOST_ANSWERS)]
-            await until(lambda: served.answers == MOST_ANSWERS)
+            peers = [await served.connect(LARGE) for _ in range(2 * MAX_ANSWERS)]
+            await until(lambda: served.answers == MAX_ANSWERS)
             assert (await served.answer(LARGE, ROOT))["ok"]
-            assert served.answers == MOST_ANSWERS + 1
+            assert served.answers == MAX_ANSWERS + 1
             waits = asyncio.ensure_future(served.answer(LARGE))
-            await time_passes_until(lambda: served.answers == 2 * MOST_ANSWERS + 2)  # its turn comes last
+            await time_passes_until(lambda: served.answers == 2 * MAX_ANSWERS + 2)  # its turn comes last
             assert (await waits)["ok"]
             for peer in peers:
                 peer.close()

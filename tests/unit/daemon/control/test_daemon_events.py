@@ -16,9 +16,9 @@ from lab_events import Mounting, subscribe
 from lab_node import DISK, PART, PART2, SECOND, Node, run, turn
 from lab_waiting import until
 
-from enforcer.daemon.control.events import MOST_WAITING
+from enforcer.daemon.control.events import MAX_WAITING
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.mounts.mounts import LOOKS
+from enforcer.daemon.mounts.mounts import MAX_SCANS
 from enforcer.kernel import abi
 from enforcer.kernel.abi import EventKind
 from enforcer.model.disks.resource import DevNum
@@ -37,7 +37,7 @@ def words(events: list[Mapping[str, Any]]) -> list[str]:
     return [event["event"] for event in events]
 
 
-def test_a_mount_is_told_with_all_that_is_known_of_it_and_so_is_its_end(mounting: Mounting) -> None:
+def test_a_mount_is_reported_with_all_that_is_known_of_it_and_so_is_its_end(mounting: Mounting) -> None:
     async def scenario() -> None:
         subscriber = await subscribe(mounting.news)
         await mounting.mount(0xA)
@@ -57,7 +57,7 @@ def test_a_mount_is_told_with_all_that_is_known_of_it_and_so_is_its_end(mounting
     run(scenario())
 
 
-def test_who_subscribes_late_misses_nothing(mounting: Mounting) -> None:
+def test_a_late_subscriber_misses_nothing(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
         await mounting.mount(0xB, PART, "/srv/www")
@@ -69,22 +69,22 @@ def test_who_subscribes_late_misses_nothing(mounting: Mounting) -> None:
     run(scenario())
 
 
-def test_who_wants_only_what_is_in_use_now_is_told_that_and_let_go(mounting: Mounting) -> None:
+def test_a_subscriber_that_wants_only_what_is_in_use_now_gets_that_and_is_disconnected(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
         subscriber = await subscribe(mounting.news, {"now": True})
         await subscriber.task
-        assert words(subscriber.told) == ["mounted", "live"] and mounting.news.subscribers() == 0
+        assert words(subscriber.told) == ["mounted", "live"] and mounting.news.subscriber_count() == 0
 
     run(scenario())
 
 
-def test_a_filesystem_that_no_rule_guards_is_not_told(mounting: Mounting) -> None:
+def test_a_filesystem_that_no_rule_guards_is_not_reported(mounting: Mounting) -> None:
     async def scenario() -> None:
         mounting.node.policy = Policy(rules=(), defaults=Defaults(multi_attached=Defaults().implicit), generation=8)
-        mounting.node.devices.scanner.reclassify()
+        mounting.node.devices.scanner.scan_all_blocking()
         await mounting.mount(0xA)
-        assert not mounting.mounts.now()
+        assert not mounting.mounts.current()
 
     run(scenario())
 
@@ -96,8 +96,8 @@ def test_a_filesystem_that_a_new_policy_guards_no_more_is_gone_and_comes_back(mo
         subscriber = await subscribe(mounting.news)
         for policy in (Policy((), Defaults(multi_attached=Defaults().implicit), generation=8), guarding):
             node.policy = policy
-            node.devices.scanner.reclassify()
-            await mounting.mounts.look()
+            node.devices.scanner.scan_all_blocking()
+            await mounting.mounts.refresh()
         _, _, gone, back = await subscriber.next(4)
         assert (gone["event"], gone["why"]) == ("gone", "unguarded")
         assert (back["event"], back["id"], back["targets"]) == ("mounted", gone["id"], ["/srv/db"])
@@ -110,16 +110,16 @@ def test_a_lazy_umount_takes_the_mount_point_and_not_the_use(mounting: Mounting)
         await mounting.mount(0xA)
         mounting.attach(SECOND)
         mounting.tell(EventKind.UMOUNT, SECOND, 0)
-        for _ in range(LOOKS):
-            await mounting.mounts.look()
-        (still,) = mounting.mounts.now()
+        for _ in range(MAX_SCANS):
+            await mounting.mounts.refresh()
+        (still,) = mounting.mounts.current()
         assert still.device == "sdb"
 
     run(scenario())
 
 
 @pytest.mark.parametrize("look_between", [False, True])
-def test_a_mount_that_ends_before_the_first_look_is_told_with_its_mount_point(
+def test_a_mount_that_ends_before_the_first_scan_is_reported_with_its_mount_point(
     mounting: Mounting, look_between: bool
 ) -> None:
     async def scenario() -> None:
@@ -129,9 +129,9 @@ def test_a_mount_that_ends_before_the_first_look_is_told_with_its_mount_point(
         mounting.tell(EventKind.MOUNT_DONE, SECOND, 0xA)
         mounting.tell(EventKind.UMOUNT, SECOND, 0)
         if look_between:
-            await mounting.mounts.look()
+            await mounting.mounts.refresh()
         mounting.tell(EventKind.SB_GONE, SECOND, 0xA)
-        await mounting.mounts.look()
+        await mounting.mounts.refresh()
         await turn(50)
         assert words(subscriber.told) == ["live", "mounted", "gone"]
         assert [event["targets"] for event in subscriber.told[1:]] == [["/srv/db"]] * 2
@@ -139,30 +139,30 @@ def test_a_mount_that_ends_before_the_first_look_is_told_with_its_mount_point(
     run(scenario())
 
 
-def test_a_second_mount_point_is_told_as_a_change_of_the_first(mounting: Mounting) -> None:
+def test_a_second_mount_point_is_reported_as_a_change_of_the_first(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
         subscriber = await subscribe(mounting.news)
         mounting.attach(SECOND, "/srv/db", "/mnt")
         mounting.tell(EventKind.MOUNT_DONE, SECOND, 0xA)
-        await mounting.mounts.look()
+        await mounting.mounts.refresh()
         before, _, after = await subscriber.next(3)
         assert after["targets"] == ["/srv/db", "/mnt"] and after["id"] == before["id"]
 
     run(scenario())
 
 
-def test_the_end_of_a_mount_is_told_at_once_and_only_once(mounting: Mounting) -> None:
+def test_the_end_of_a_mount_is_reported_at_once_and_only_once(mounting: Mounting) -> None:
     """So it comes before the end of the lease, which is given back because of it."""
 
     async def scenario() -> None:
         await mounting.mount(0xA)
         subscriber = await subscribe(mounting.news)
-        looking = asyncio.ensure_future(mounting.mounts.look())
+        looking = asyncio.ensure_future(mounting.mounts.refresh())
         mounting.tell(EventKind.SB_GONE, SECOND, 0xA)
-        assert not mounting.mounts.now()
+        assert not mounting.mounts.current()
         await looking
-        await mounting.mounts.look()
+        await mounting.mounts.refresh()
         await turn(50)
         assert words(subscriber.told) == ["mounted", "live", "gone"]
 
@@ -184,8 +184,8 @@ def test_one_mount_costs_the_same_on_a_node_with_a_thousand(
             for number in range(many):
                 mounting.superblock(0x1000 + number, DevNum(9, number))
                 mounting.attach(DevNum(9, number), f"/many/{number}") if not number % 100 else None
-            mounting.node.tables.stats[0] = abi.Stats(events_lost=many)
-            await mounting.mounts.look()
+            mounting.node.tables.stats[0] = abi.GateStats(events_lost=many)
+            await mounting.mounts.refresh()
             reads.clear()
             lines.clear()
             await mounting.mount(0xA + many)
@@ -204,32 +204,32 @@ def test_a_caller_that_attaches_its_mount_late_is_waited_for(mounting: Mounting)
         mounting.superblock(0xA)
         mounting.attach(PART, "/elsewhere")
         mounting.tell(EventKind.MOUNT_DONE, SECOND, 0xA)
-        await mounting.mounts.look()
-        assert not mounting.mounts.now()
+        await mounting.mounts.refresh()
+        assert not mounting.mounts.current()
         mounting.attach(SECOND, "/srv/db", options="ro,relatime")
-        await mounting.mounts.look()
-        (mounted,) = mounting.mounts.now()
+        await mounting.mounts.refresh()
+        (mounted,) = mounting.mounts.current()
         assert mounted.targets == ("/srv/db",) and mounted.read_only
 
     run(scenario())
 
 
-def test_a_device_that_is_mounted_anew_before_its_end_was_heard_is_two_mounts(mounting: Mounting) -> None:
+def test_a_device_that_is_mounted_again_before_its_end_was_received_is_two_mounts(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
         subscriber = await subscribe(mounting.news)
         await mounting.mount(0xB, target="/mnt")
         mounting.tell(EventKind.SB_GONE, SECOND, 0xA)
-        await mounting.mounts.look()
+        await mounting.mounts.refresh()
         first, _, gone, second = await subscriber.next(4)
         assert gone["id"] == first["id"] != second["id"] and gone["event"] == "gone"
-        assert [mount.targets for mount in mounting.mounts.now()] == [("/mnt",)]
+        assert [mount.targets for mount in mounting.mounts.current()] == [("/mnt",)]
         assert subscriber.told == []
 
     run(scenario())
 
 
-def test_what_came_and_went_while_events_were_lost_is_told_all_the_same(mounting: Mounting) -> None:
+def test_what_came_and_went_while_events_were_lost_is_reported_all_the_same(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
         subscriber = await subscribe(mounting.news)
@@ -237,8 +237,8 @@ def test_what_came_and_went_while_events_were_lost_is_told_all_the_same(mounting
         mounting.superblock(0xB, PART)
         mounting.attach(SECOND)
         mounting.attach(PART, "/srv/www")
-        mounting.node.tables.stats[0] = abi.Stats(events_lost=2)
-        await mounting.mounts.look()
+        mounting.node.tables.stats[0] = abi.GateStats(events_lost=2)
+        await mounting.mounts.refresh()
         told = (await subscriber.next(4))[2:]
         assert sorted((event["event"], event["device"]["name"]) for event in told) == [
             ("gone", "sdb"),
@@ -248,40 +248,40 @@ def test_what_came_and_went_while_events_were_lost_is_told_all_the_same(mounting
     run(scenario())
 
 
-def test_what_was_mounted_before_enforcement_began_is_told(mounting: Mounting) -> None:
+def test_what_was_mounted_before_enforcement_began_is_reported(mounting: Mounting) -> None:
     async def scenario() -> None:
         devices: Devices = mounting.node.devices
         mounting.attach(SECOND, "/srv/db")
-        devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
-        devices.classifier.note_use(DISK, Usage(holders=("dm-3",)))
-        await mounting.mounts.look()
-        (mounted,) = mounting.mounts.now()
+        devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv/db"]))
+        devices.classifier.record_use(DISK, Usage(holders=("dm-3",)))
+        await mounting.mounts.refresh()
+        (mounted,) = mounting.mounts.current()
         assert (mounted.dev, mounted.targets, mounted.since) == ("8:16", ("/srv/db",), "")
-        devices.classifier.note_use(SECOND, Usage())
-        await mounting.mounts.look()
-        assert not mounting.mounts.now()
+        devices.classifier.record_use(SECOND, Usage())
+        await mounting.mounts.refresh()
+        assert not mounting.mounts.current()
 
     run(scenario())
 
 
-def test_a_daemon_that_starts_anew_knows_who_has_mounted_what_and_what_has_changed(
+def test_a_daemon_that_restarts_knows_who_has_mounted_what_and_what_has_changed(
     mounting: Mounting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        await mounting.mounts.begin()
+        await mounting.mounts.start()
         await mounting.mount(0xA)
         await mounting.mount(0xB, PART, "/srv/www")
         (first, _), (_, www) = mounting.heard
-        before = list(mounting.mounts.now())
-        mounting.mounts._keep()
-        monkeypatch.setattr("enforcer.daemon.mounts.mounts._time", lambda _: "the wall clock has been set")
+        before = list(mounting.mounts.current())
+        mounting.mounts._save()
+        monkeypatch.setattr("enforcer.daemon.mounts.mounts._format_time", lambda _: "the wall clock has been set")
         mounting.start()
         mounting.attach(PART)
         del mounting.node.tables.supers[0xB]
         mounting.superblock(0xC, PART2)
         mounting.attach(PART2, "/mnt")
-        await mounting.mounts.begin()
-        assert before[0] in mounting.mounts.now() and first == "mounted"
+        await mounting.mounts.start()
+        assert before[0] in mounting.mounts.current() and first == "mounted"
         assert [(event, mount.dev) for event, mount in mounting.heard] == [("mounted", "8:2"), ("gone", www.dev)]
 
     run(scenario())
@@ -292,8 +292,8 @@ def test_the_first_daemon_of_a_boot_takes_nothing_for_new(mounting: Mounting) ->
         mounting.superblock(0xA)
         mounting.attach(SECOND, "/srv/db")
         (mounting.node.sysfs / "mounts.json").write_text('{"boot_id": "another"}\n{"id": "8:0@1"}\n')
-        await mounting.mounts.begin()
-        assert [mount.dev for mount in mounting.mounts.now()] == ["8:16"] and mounting.heard == []
+        await mounting.mounts.start()
+        assert [mount.dev for mount in mounting.mounts.current()] == ["8:16"] and mounting.heard == []
         await mounting.umount(0xA)
         assert [event for event, _ in mounting.heard] == ["gone"]
 
@@ -306,13 +306,13 @@ def test_a_damaged_memory_is_as_good_as_none(mounting: Mounting, text: str) -> N
         (mounting.node.sysfs / "mounts.json").write_text(text, "latin-1")
         mounting.superblock(0xA)
         mounting.attach(SECOND, "/srv/db")
-        await mounting.mounts.begin()
-        assert len(mounting.mounts.now()) == 1 and mounting.heard == []
+        await mounting.mounts.start()
+        assert len(mounting.mounts.current()) == 1 and mounting.heard == []
 
     run(scenario())
 
 
-def test_a_mount_in_a_container_is_told_as_its_program_sees_it(mounting: Mounting) -> None:
+def test_a_mount_in_a_container_is_reported_as_its_program_sees_it(mounting: Mounting) -> None:
     async def scenario() -> None:
         mounting.attach(SECOND, "/in/db")
         (mounting.node.sysfs / "proc/77").mkdir()
@@ -320,51 +320,51 @@ def test_a_mount_in_a_container_is_told_as_its_program_sees_it(mounting: Mountin
         mounting.permit(SECOND)
         mounting.superblock(0xA)
         mounting.tell(EventKind.MOUNT_DONE, SECOND, 0xA)
-        await mounting.mounts.look()
-        assert [mount.targets for mount in mounting.mounts.now()] == [("/in/db",)]
+        await mounting.mounts.refresh()
+        assert [mount.targets for mount in mounting.mounts.current()] == [("/in/db",)]
 
     run(scenario())
 
 
-def test_what_goes_on_while_the_gate_is_loaded_anew_is_not_gone(mounting: Mounting) -> None:
+def test_what_goes_on_while_the_gate_is_reloaded_is_not_gone(mounting: Mounting) -> None:
     async def scenario() -> None:
-        await mounting.mounts.begin()
+        await mounting.mounts.start()
         await mounting.mount(0xA)
-        mounting.mounts._keep()
+        mounting.mounts._save()
         mounting.node.tables.supers.clear()
-        mounting.node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
+        mounting.node.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv/db"]))
         mounting.start()
-        await mounting.mounts.begin()
-        (still,) = mounting.mounts.now()
+        await mounting.mounts.start()
+        (still,) = mounting.mounts.current()
         assert still.by.unit == "session-3.scope" and mounting.heard == []
 
     run(scenario())
 
 
-def test_who_reads_too_slowly_is_told_so_and_let_go(mounting: Mounting) -> None:
+def test_a_slow_subscriber_is_notified_and_disconnected(mounting: Mounting) -> None:
     async def scenario() -> None:
         subscriber = await subscribe(mounting.news)
         await subscriber.next()
-        for number in range(MOST_WAITING + 1):
-            mounting.news.happens("x", {"number": number})
-        assert mounting.news.subscribers() == 0
+        for number in range(MAX_WAITING + 1):
+            mounting.news.emit("x", {"number": number})
+        assert mounting.news.subscriber_count() == 0
         await subscriber.task
         assert words(subscriber.told)[-1] == "too-slow"
 
     run(scenario())
 
 
-def test_who_goes_away_is_forgotten(mounting: Mounting) -> None:
+def test_a_subscriber_that_goes_away_is_forgotten(mounting: Mounting) -> None:
     async def scenario() -> None:
         subscriber = await subscribe(mounting.news)
-        await until(mounting.news.subscribers)
+        await until(mounting.news.subscriber_count)
         await subscriber.leave()
-        assert not mounting.news.subscribers()
+        assert not mounting.news.subscriber_count()
 
     run(scenario())
 
 
-def test_a_daemon_tells_events_at_its_control_socket(tmp_path: Path) -> None:
+def test_a_daemon_publishes_events_at_its_control_socket(tmp_path: Path) -> None:
     async def scenario() -> None:
         lab = Lab(tmp_path)
         async with AsyncExitStack() as stack:
@@ -381,7 +381,7 @@ def test_every_field_is_described_in_the_manual(mounting: Mounting) -> None:
     page = (Path(__file__).parents[4] / "docs/events.md").read_text()
 
     async def scenario() -> None:
-        mounting.node.leases._ledger.tell = mounting.leases.hear
+        mounting.node.leases._ledger.listener = mounting.leases.on_leases_changed
         subscriber = await subscribe(mounting.news)
         await mounting.mount(0xA)
         await mounting.node.hold(mounting.node.there[SECOND])

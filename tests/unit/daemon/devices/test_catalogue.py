@@ -7,22 +7,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.volumes import lies_on_volumes
-from enforcer.policy.engine import Facts, Guarding
+from enforcer.model.disks.volumes import has_volume_extents
+from enforcer.policy.engine import DeviceGuard, PolicyFacts
 
 
-def known(minor: int, luns: str, volume: bool = False, carrier: bool = False, audit: bool = False) -> Known:
+def known(minor: int, luns: str, volume: bool = False, carrier: bool = False, audit: bool = False) -> KnownDevice:
     """Each letter is a LUN."""
     resources = tuple(ResourceId(lun, ("lv-x",) if volume else ()) for lun in luns)
     extents = tuple((resource, ((0, 8),)) for resource in resources if volume)
     device = Device(DevNum(8, minor), f"sd{minor}", resources, (), carrier=carrier, extents=extents)
-    return Known(device, Guarding(True, audit=audit), Facts())
+    return KnownDevice(device, DeviceGuard(True, audit=audit), PolicyFacts())
 
 
 def beside(catalogue: Catalogue, lun: str) -> list[int]:
-    return [device.dev.minor for device in catalogue.beside_volumes(lun)]
+    return [device.dev.minor for device in catalogue.non_volumes_on(lun)]
 
 
 def test_a_device_is_beside_the_volumes_of_its_lun_until_it_moves_becomes_one_or_goes() -> None:
@@ -40,18 +40,18 @@ def test_a_lun_is_watched_as_the_rules_say_now_although_its_device_is_the_same()
     catalogue = Catalogue()
     for audit in (False, True, False, True):
         catalogue.remember(known(0, "a", volume=True, audit=audit))
-        assert catalogue.watched("a") is audit
+        assert catalogue.is_audited("a") is audit
     catalogue.drop(DevNum(8, 0))
-    assert not catalogue.watched("a")
+    assert not catalogue.is_audited("a")
 
 
 def test_luns_are_tied_only_while_a_device_lies_on_both() -> None:
     catalogue = Catalogue()
     for luns in ("ab", "ac", "a", "ab"):
         catalogue.remember(known(0, luns, volume=True))
-        assert catalogue.tied_to("a") == set(luns)
+        assert catalogue.linked_luns("a") == set(luns)
     catalogue.drop(DevNum(8, 0))
-    assert (catalogue.tied_to("a"), catalogue.tied_to("b")) == ({"a"}, {"b"})
+    assert (catalogue.linked_luns("a"), catalogue.linked_luns("b")) == ({"a"}, {"b"})
 
 
 minors = st.integers(0, 2)
@@ -59,15 +59,15 @@ devices = st.builds(known, minors, st.sampled_from(["", "a", "b", "ab", "bc"]), 
 
 
 @given(st.lists(devices | minors, max_size=12))
-def test_after_any_changes_the_indexes_say_what_a_look_at_all_devices_says(changes: list[Known | int]) -> None:
+def test_after_any_changes_the_indexes_say_what_a_scan_of_all_devices_says(changes: list[KnownDevice | int]) -> None:
     catalogue = Catalogue()
     for change in changes:
-        if isinstance(change, Known):
+        if isinstance(change, KnownDevice):
             catalogue.remember(change)
         else:
             catalogue.drop(DevNum(8, change))
         for lun in "abc":
             there = catalogue.on_lun(lun)
-            assert catalogue.beside_volumes(lun) == [d for d in there if d.carrier or not lies_on_volumes(d)]
-            assert catalogue.watched(lun) == any(catalogue.known[d.dev].guarding.audit for d in there)
-            assert catalogue.tied_to(lun) == {lun, *(r.lun for d in there for r in d.resources)}
+            assert catalogue.non_volumes_on(lun) == [d for d in there if d.carrier or not has_volume_extents(d)]
+            assert catalogue.is_audited(lun) == any(catalogue.known[d.dev].guarding.audit for d in there)
+            assert catalogue.linked_luns(lun) == {lun, *(r.lun for d in there for r in d.resources)}

@@ -15,18 +15,18 @@ from lab_reserving import story
 from lab_waiting import LONG_S
 
 from enforcer.daemon.checks import marks
-from enforcer.daemon.leases.grant.foresight import foreseen
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.model import request_clock
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import UseKind
-from enforcer.model.lease import COPY, Denied, Granted, HeldLease, Liveness, Standing
+from enforcer.model.lease import COPY, Denied, Granted, HeldLease, LeaseStatus, Liveness
 from enforcer.model.reservations.reservation import KEY_MARK
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.marks import recovery, reservation
 from enforcer.storage.marks.marks import Mark
 from enforcer.storage.marks.mmp import FSCK
-from enforcer.stores.claims import refusal
+from enforcer.stores.claims import make_refusal
 from tools.rig.disks import Does
 from tools.rig.labels import ext4_head
 
@@ -123,8 +123,8 @@ async def test_a_watch_that_is_longer_than_the_deadline_goes_on_until_the_next_t
 @story
 async def test_the_record_of_an_older_copy_does_not_refuse_a_newer_one(copy, court, key, written, works):
     court.rules(replace(COPIES, copy=key))
-    record = CleanRelease(B, "node-1", "noon", str(recovery.state(ext4_head(b"u", mounts=1, mounted_s=100))))
-    copy.node.leases.vetoes.cleans.granted(Granted(1, (), True, (record,)))
+    record = CleanRelease(B, "node-1", "noon", str(recovery.parse_state(ext4_head(b"u", mounts=1, mounted_s=100))))
+    copy.node.leases.mark_checker.clean_releases.on_grant(Granted(1, (), True, (record,)))
     copy.content = lambda now_s: ext4_head(b"u", mounts=2 + written * now_s, mounted_s=200, needs_recovery=True)
     outcome = await copy.asks()
     assert isinstance(outcome, Granted) if works else outcome.veto == "ext4-recovery"
@@ -133,10 +133,10 @@ async def test_the_record_of_an_older_copy_does_not_refuse_a_newer_one(copy, cou
 @story
 async def test_the_key_waives_neither_the_lease_nor_a_reservation(copy, monkeypatch):
     copy.node.store.hold(B)
-    assert (await copy.asks()).standing is Standing.ELSEWHERE
+    assert (await copy.asks()).standing is LeaseStatus.ELSEWHERE
     copy.node.store.records.clear()
     reserved = Mark(reservation.LAYER, "", "iqn.other", "reserved", excusable=False)
-    monkeypatch.setattr(reservation, "marks", lambda *_: (reserved,))
+    monkeypatch.setattr(reservation, "read_marks", lambda *_: (reserved,))
     denied = await copy.asks()
     assert denied.veto == reservation.LAYER and "copy" not in denied.remedy
 
@@ -150,7 +150,7 @@ async def test_a_volume_on_a_copy_and_on_another_lun_makes_that_one_no_copy(copy
 
 
 @story
-async def test_only_the_lease_of_a_copy_tells_other_nodes_so(copy):
+async def test_only_the_lease_of_a_copy_publishes_that_to_other_nodes(copy):
     await copy.asks()
     await copy.node.take(copy.node.there[PART])
     assert [COPY in facts for facts in copy.node.store.facts] == [True, False]
@@ -158,10 +158,10 @@ async def test_only_the_lease_of_a_copy_tells_other_nodes_so(copy):
 
 @story
 async def test_nobody_is_evicted_before_the_mark_has_stood_still(copy):
-    denied = refusal((HeldLease(copy.node.store.hold(B, OTHER), Liveness.PREEMPTIBLE),))
-    assert (await foreseen(copy.node.leases.vetoes, denied, [B], Want())).veto == "ext4-mmp"
+    denied = make_refusal((HeldLease(copy.node.store.hold(B, OTHER), Liveness.PREEMPTIBLE),))
+    assert (await check_before_eviction(copy.node.leases.mark_checker, denied, [B], LeaseTerms())).veto == "ext4-mmp"
     copy.now_s += 11
-    assert await foreseen(copy.node.leases.vetoes, denied, [B], Want()) is None
+    assert await check_before_eviction(copy.node.leases.mark_checker, denied, [B], LeaseTerms()) is None
 
 
 _MOUNTS = frozenset({UseKind.MOUNT})
@@ -180,15 +180,17 @@ _MOUNTS = frozenset({UseKind.MOUNT})
 @story
 async def test_the_first_rule_that_leases_a_lun_says_whether_it_is_a_copy(court, rules, is_copy):
     court.rules(*rules)
-    assert court.node.leases.vetoes.are_copies([B]) is is_copy
+    assert court.node.leases.mark_checker.are_copies([B]) is is_copy
 
 
 @story
 async def test_a_reservation_of_ours_names_the_lun_as_its_holder_knows_it(copy, monkeypatch):
     holder = [reservation.Registrant(KEY_MARK | 1, True, "iqn.other")]
-    real = reservation.marks
+    real = reservation.read_marks
     monkeypatch.setattr(
-        reservation, "marks", lambda _, *more: real(lambda action: reservation.answer_to(action, 5, holder), *more)
+        reservation,
+        "read_marks",
+        lambda _, *more: real(lambda action: reservation.encode_answer(action, 5, holder), *more),
     )
     copy.content = lambda _: b""
     assert (await copy.asks()).remedy.endswith(f"on its holder: enforcer reservation clear {B.lun}")

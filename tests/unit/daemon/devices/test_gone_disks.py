@@ -33,8 +33,8 @@ from enforcer.daemon.devices.pool_members import PoolMember
 from enforcer.daemon.leases.release import releases
 from enforcer.daemon.usage import idle_check
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
-from enforcer.kernel.abi import GuardFlag, GuardState, Ledger
-from enforcer.kernel.tables import Present
+from enforcer.kernel.abi import GuardFlag, GuardState, LedgerEntry
+from enforcer.kernel.tables import EmptyValue
 from enforcer.model.disks.pools import PoolKind
 from enforcer.model.intent import Effect
 from enforcer.node import removals
@@ -73,8 +73,8 @@ def test_the_lease_goes_when_the_disk_is_deleted_and_its_requests_have_ended(hos
     run(scenario())
 
 
-def test_the_daemons_own_loop_gives_it_back(host, monkeypatch):
-    monkeypatch.setattr(releases, "ALL_S", 0.01)
+def test_the_daemons_own_loop_releases_it(host, monkeypatch):
+    monkeypatch.setattr(releases, "CHECK_ALL_S", 0.01)
 
     async def scenario():
         await in_use(host, bare)
@@ -226,7 +226,7 @@ def test_a_suspended_map_waits_for_its_next_disk_and_gets_it(host):
     run(scenario())
 
 
-def test_a_map_keeps_the_lease_while_a_table_is_on_its_way(host):
+def test_a_map_keeps_the_lease_while_a_table_is_being_loaded(host):
     async def scenario():
         await in_use(host, crypt)
         host.delete("sda")
@@ -247,7 +247,7 @@ def with_unknown_allowed(host):
 def uncounted(host):
     host.count("dm-0", 0)
     host.process(1, "systemd", 1, "dm-0")
-    host.devices.classifier.note_use(host.numbers["dm-0"], Usage(mounted_at=["/dm-0"]))
+    host.devices.classifier.record_use(host.numbers["dm-0"], Usage(mounted_at=["/dm-0"]))
 
 
 def without_room_for_the_note(host):
@@ -287,7 +287,7 @@ def test_a_dead_map_gets_no_disk_until_its_use_ends_even_under_a_new_lease(host,
         host.count("sdb", 0)
         assert await host.held() == 0
         host.count("dm-0", 0)
-        host.tables.unwritten.put(dev, Present())
+        host.tables.unwritten.put(dev, EmptyValue())
         assert await table(host, "dm-0") is not None, "its dirty pages would reach the disk"
         host.tables.unwritten.delete(dev)
         assert await table(host, "dm-0") is None
@@ -319,7 +319,7 @@ def test_a_count_that_is_left_over_refuses_no_new_map_with_the_number_of_a_dead_
         await in_use(host, crypt)
         host.delete("sda")
         assert await host.held() == 0
-        host.tables.ledger[host.numbers["dm-0"].to_kernel()] = Ledger(inflight=1)
+        host.tables.ledger[host.numbers["dm-0"].to_kernel()] = LedgerEntry(inflight=1)
         host.leave_sysfs("dm-0")
         assert await table(host, "dm-0") is None
 
@@ -362,7 +362,7 @@ def test_the_loop_rests_after_a_try_that_took_long(host, monkeypatch):
         host.delete("sda")
         rounds = asyncio.Queue()
         monkeypatch.setattr(host.devices.classifier, "forget_closed", lambda: rounds.put_nowait(None))
-        monkeypatch.setattr(host.leases.vacancy.gone, "write_off", tries := AsyncMock(return_value=False))
+        monkeypatch.setattr(host.leases.vacancy.gone_disks, "write_off", tries := AsyncMock(return_value=False))
         running = asyncio.create_task(host.leases.releases.run())
         for _ in range(5):
             await rounds.get()
@@ -423,7 +423,7 @@ def of_an_array(host):
 
 
 def cut_off(host):
-    removals.note(host.run_dir, Removal("sda", Kind.DISK, "0:0:0:0", (host.device("sda").resources[0].lun,)))
+    removals.record_removal(host.run_dir, Removal("sda", Kind.DISK, "0:0:0:0", (host.device("sda").resources[0].lun,)))
 
 
 def of_an_unknown_driver(host):
@@ -462,13 +462,13 @@ def test_a_mount_from_before_the_gate_waits_for_the_deletion_and_is_no_use_of_th
     async def scenario():
         host.process(77, "agent", 2, "sda")
         older = UncountedUses(host.devices, host.leases.uses, host.disks)
-        await older.find()
-        assert await host.leases.take_in_use(host.device("sda"), budget_s=LONG_S) is None
+        await older.scan()
+        assert await host.leases.acquire_for_existing_use(host.device("sda"), budget_s=LONG_S) is None
         hardware = host.leave_sysfs("sda")
         assert await host.held() == 1
         shutil.rmtree(hardware)
         assert await host.held() == 0
-        await older.find()
+        await older.scan()
         host.process(77, "agent", 2)
         host.disk("sda")
         host.look()

@@ -12,12 +12,12 @@ import pytest
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.guard_table import GuardTable
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from tools.rig.disks import Does, LabDisks
 from tools.rig.leases import no_outdated_stacks
 from tools.rig.mapper import Linear
@@ -53,24 +53,24 @@ class Node:
             self.disks.write(device.dev, at, data)
             if device.start:
                 self.disks.write(DISK.dev, device.start * 512 + at, data)
-        known = Known(device, guards(self.policy, device, Facts(seen_by)), Facts(seen_by))
+        known = KnownDevice(device, decide_guard(self.policy, device, PolicyFacts(seen_by)), PolicyFacts(seen_by))
         self.catalogue.remember(known)
         self.table.write(known)
 
     def change(self, device: Device, programs: int = 0) -> None:
-        before = self.tables.changes.get(device.dev.to_kernel()) or abi.Changes()
-        self.tables.changes.put(device.dev.to_kernel(), abi.Changes(before.count + 1, programs))
+        before = self.tables.changes.get(device.dev.to_kernel()) or abi.ChangeCounts()
+        self.tables.changes.put(device.dev.to_kernel(), abi.ChangeCounts(before.count + 1, programs))
 
     def rounds(self, count: int = 2) -> None:
         for _ in range(count):
-            asyncio.run(self.local.look())
+            asyncio.run(self.local.run_once())
 
     def passes(self, device: Device) -> bool:
         """As is_local() in bpf/local.h."""
         entry = self.tables.locals.get(device.dev.to_kernel())
         if entry is None or not self.tables.guard.get(device.dev.to_kernel()).flags & abi.GuardFlag.LOCAL:
             return False
-        counts = (self.tables.changes.get(each) or abi.Changes() for each in entry.touching if each)
+        counts = (self.tables.changes.get(each) or abi.ChangeCounts() for each in entry.touching if each)
         return bool(entry.single) and entry.changes == sum(each.count for each in counts)
 
 

@@ -39,7 +39,7 @@ def poll(lab: Lab, at_s: float, names: dict[Holder, str], clusters: dict[Holder,
     run(once())
 
 
-def test_a_boot_that_records_the_name_of_its_node_is_not_counted_anew(shared: Lab) -> None:
+def test_a_boot_that_records_the_name_of_its_node_is_not_counted_again(shared: Lab) -> None:
     poll(shared, 0, {OTHER: ""})
     poll(shared, 100, {OTHER: ""})
     silent(shared, 102)  # as when the other node's Pacemaker joins
@@ -72,5 +72,5 @@ def test_the_next_daemon_publishes_the_cluster_that_the_cib_has_named(tmp_path: 
     options = '<cluster_property_set id="o"><nvpair id="n" name="cluster-name" value="east"/></cluster_property_set>'
     cib = f"<configuration><crm_config>{options}</crm_config><resources/></configuration>"
     before = OwnManagerName(tmp_path, "boot", lambda: None)
-    before.hear("db", read_configuration(cib.encode()).cluster)
+    before.on_manager_answer("db", read_configuration(cib.encode()).cluster)
     assert before.entry() == OwnManagerName(tmp_path, "boot", lambda: None).entry() == entry("boot", "db", "east")

@@ -66,7 +66,7 @@ class Maps:
 def maps(court, monkeypatch):
     made = Maps(court)
     monkeypatch.setattr(dmtable, "targets_of", lambda _disks, _dev, loaded=False: made.tables[loaded])
-    monkeypatch.setattr(reloads, "_LONGEST_PAUSE_S", 0.01)
+    monkeypatch.setattr(reloads, "_MAX_PAUSE_S", 0.01)
     return made
 
 
@@ -88,12 +88,12 @@ def test_mounts_of_a_local_map_ask_while_its_content_may_change(maps):
 
 
 @pytest.mark.parametrize("caller", [IN_CALL, "running"])
-def test_no_look_frees_a_map_until_its_load_towards_a_guarded_disk_has_failed(maps, caller):
+def test_no_scan_frees_a_map_until_its_load_towards_a_guarded_disk_has_failed(maps, caller):
     async def scenario():
         assert await maps.load(SECOND) is Effect.PERMIT
         assert not maps.unguarded()
         maps.caller(caller)
-        await maps.node.devices.scanner.look_at([MAP, TOP])
+        await maps.node.devices.scanner.scan([MAP, TOP])
         assert not maps.unguarded()
         maps.caller(IN_POLL)
         await until(lambda: maps.unguarded() == {MAP, TOP})
@@ -105,7 +105,7 @@ def test_a_program_that_comes_right_after_a_failed_load_finds_the_entry(maps):
     async def scenario():
         await maps.load(SECOND)
         maps.caller(IN_POLL)
-        await maps.node.devices.scanner.find([TOP])
+        await maps.node.devices.scanner.scan_for_use([TOP])
         assert TOP in maps.unguarded()
 
     run(scenario())
@@ -127,7 +127,7 @@ def test_a_use_that_may_have_written_to_the_guarded_disk_stays_guarded(maps):
     async def scenario():
         await maps.load(SECOND)
         maps.has(SECOND)
-        await maps.node.devices.scanner.look_at([MAP, TOP])
+        await maps.node.devices.scanner.scan([MAP, TOP])
         maps.has(None)
         maps.caller(IN_POLL)
         await until(lambda: not maps.node.devices.table.reloading)
@@ -141,7 +141,7 @@ def test_a_table_from_before_the_daemon_is_followed_too(maps):
         maps.has(LOCAL, loaded=SECOND)
         maps.node.build()
         assert maps.reach_guarded()
-        following = asyncio.create_task(reloads.Reloads(maps.node.devices, maps.node.disks).run())
+        following = asyncio.create_task(reloads.TableReloads(maps.node.devices, maps.node.disks).run())
         await until(lambda: maps.node.devices.table.reloading)
         maps.has(LOCAL)
         await until(lambda: maps.unguarded() == {MAP, TOP})

@@ -11,7 +11,7 @@ from lab_node import ME, OTHER, B, run, turn
 from test_manager_fencings import FENCED, SCSI, UNDER_WAY, Lab, done, silent
 from test_manager_fencings import lab as lab
 
-from enforcer.cluster.view import Fencing, NoCluster
+from enforcer.cluster.view import FencingEvent, NoCluster
 from enforcer.daemon.fencing.manager_fencings import SETTLE_S
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.util.errors import StoreUnavailable
@@ -28,7 +28,7 @@ def idle(lab: Lab) -> Lab:
     return lab
 
 
-def poll(lab: Lab, at_s: float, *told: Fencing, live: Holder | None = None) -> None:
+def poll(lab: Lab, at_s: float, *told: FencingEvent, live: Holder | None = None) -> None:
     async def once() -> None:
         task = asyncio.create_task(lab.fencings.run())
         await turn(20)
@@ -47,7 +47,7 @@ def test_a_fencing_soon_after_the_first_lease_counts(idle: Lab) -> None:
 
 
 @pytest.mark.parametrize("was_silent", [False, True])
-def test_a_fencing_counts_although_no_look_has_shown_the_lease_before(idle: Lab, was_silent: bool) -> None:
+def test_a_fencing_counts_although_no_snapshot_has_shown_the_lease_before(idle: Lab, was_silent: bool) -> None:
     poll(idle, 0, live=OTHER)
     poll(idle, 100, live=OTHER)
     if was_silent:
@@ -58,7 +58,7 @@ def test_a_fencing_counts_although_no_look_has_shown_the_lease_before(idle: Lab,
 
 
 @pytest.mark.parametrize("first", [UNDER_WAY, done(99)])
-def test_a_boot_that_is_first_seen_after_the_fencing_began_keeps_its_lease(idle: Lab, first: Fencing) -> None:
+def test_a_boot_that_is_first_seen_after_the_fencing_began_keeps_its_lease(idle: Lab, first: FencingEvent) -> None:
     poll(idle, 0, live=OTHER)
     poll(idle, 95, live=OTHER)
     poll(idle, 100, first, live=REBOOTED)
@@ -92,9 +92,9 @@ def test_nothing_is_polled_without_a_shared_store_or_without_a_manager(
 ) -> None:
     caplog.set_level("INFO")
     idle.view.told = StoreUnavailable("it was asked")
-    run(lab_fencings(idle.view, idle.node.store, ME.node).look())
+    run(lab_fencings(idle.view, idle.node.store, ME.node).refresh())
     assert "it was asked" not in caplog.text
-    run(idle.fencings.look())
+    run(idle.fencings.refresh())
     assert "it was asked" in caplog.text
     idle.node.store.calls.clear()
     run(lab_fencings(NoCluster(), idle.node.store, ME.node, shared_store=True).run())

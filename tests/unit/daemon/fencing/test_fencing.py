@@ -33,7 +33,7 @@ def not_fenced(lab: Lab, node: str = OTHER.node, **more: Any) -> EnforcerError:
     return caught.value
 
 
-def test_who_was_switched_off_is_fenced_and_its_leases_are_told(lab: Lab) -> None:
+def test_a_node_that_was_switched_off_is_fenced_and_its_leases_are_reported(lab: Lab) -> None:
     fenced = fence(lab)
     assert (fenced.boot_ids, fenced.resources, fenced.agent) == ((OTHER.boot_id,), (str(B),), "fence_x")
     assert lab.store.fenced == {(OTHER.node, OTHER.boot_id): "fence_x on node-1"}
@@ -46,7 +46,7 @@ def test_an_agent_that_did_not_prove_it_leaves_no_fact(lab: Lab) -> None:
     assert [kind for kind, _ in lab.told] == ["fence-run", "fence-failed"]
 
 
-def test_who_was_off_already_is_fenced_only_on_an_administrators_word_and_that_is_told(lab: Lab) -> None:
+def test_a_node_already_off_is_fenced_only_on_admin_confirmation_and_that_is_reported(lab: Lab) -> None:
     lab.off_already = True
     assert isinstance(not_fenced(lab), WasOff)
     lab.told.clear()
@@ -96,7 +96,7 @@ def test_what_it_saw_going_off_counts_no_more(lab: Lab, why: str) -> None:
             await fences.run(OTHER.node, asked_by="")
         lab.store.unable = None
         if why == "long ago":
-            lab.now_ns += module.SEEN_NS + 1
+            lab.now_ns += module.SEEN_OFF_NS + 1
         else:
             lab.store.present[OTHER.node] = OTHER
             with pytest.raises(EnforcerError, match="is live"):
@@ -144,7 +144,7 @@ def test_the_living_are_switched_off_only_by_name(lab: Lab) -> None:
     assert fence(lab, alive=True).boot_ids == (OTHER.boot_id,)
 
 
-def test_who_renews_after_its_agent_called_it_off_is_not_fenced(lab: Lab) -> None:
+def test_a_node_that_renews_after_its_agent_called_it_off_is_not_fenced(lab: Lab) -> None:
     """Another machine was switched off."""
     lab.store.present[OTHER.node] = OTHER
     error = not_fenced(lab, alive=True)
@@ -175,7 +175,7 @@ def test_a_fact_is_tried_until_the_store_calls_the_node_gone(lab: Lab) -> None:
     assert lab.facts() == [(OTHER.node, OTHER.boot_id)]
 
 
-def test_all_who_ask_at_once_get_the_outcome_of_one_run(lab: Lab) -> None:
+def test_all_callers_that_ask_at_once_get_the_outcome_of_one_run(lab: Lab) -> None:
     async def scenario() -> None:
         fences, go = lab.fences(), asyncio.Event()
         lab.during = go.wait
@@ -192,7 +192,7 @@ def test_all_who_ask_at_once_get_the_outcome_of_one_run(lab: Lab) -> None:
     assert lab.runs == [OTHER.node] and lab.facts() == [(OTHER.node, OTHER.boot_id)]
 
 
-def test_an_agent_that_is_cut_short_leaves_no_fact_and_that_is_told(lab: Lab) -> None:
+def test_an_agent_that_is_cut_short_leaves_no_fact_and_that_is_reported(lab: Lab) -> None:
     async def scenario() -> None:
         fences = lab.fences()
         lab.during = asyncio.Event().wait
@@ -218,7 +218,7 @@ def test_an_end_that_takes_too_long_is_not_waited_for(lab: Lab, monkeypatch: pyt
     async def scenario() -> None:
         fences = lab.fences()
         lab.during = lasts
-        fences.on_demand(blocked(lab))
+        fences.fence_blockers(blocked(lab))
         await turn(20)
         asyncio.get_running_loop().call_later(3, go.set)
         await fences.close()

@@ -12,11 +12,11 @@ from lab_node import ME, OTHER, SAN, A, B, run, turn
 
 from enforcer.cluster.view import Quorum
 from enforcer.daemon.fencing import fences as fencing
-from enforcer.daemon.fencing.fences import Fences
+from enforcer.daemon.fencing.fences import Fencer
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Denied, Guarantee
 from enforcer.policy.rules import RuleMode
-from enforcer.settings import Fencing
+from enforcer.settings import FencingSettings
 from enforcer.util.errors import StoreUnavailable
 
 
@@ -25,10 +25,10 @@ def lab(monkeypatch: pytest.MonkeyPatch) -> Lab:
     return make_lab(monkeypatch)
 
 
-async def demanded(lab: Lab, fences: Fences, times: int = 1) -> Denied:
+async def demanded(lab: Lab, fences: Fencer, times: int = 1) -> Denied:
     """What the last of some refusals says, each after what the one before has started is over."""
     for _ in range(times):
-        told = fences.on_demand(blocked(lab))
+        told = fences.fence_blockers(blocked(lab))
         await turn(20)
     return told
 
@@ -36,10 +36,10 @@ async def demanded(lab: Lab, fences: Fences, times: int = 1) -> Denied:
 def test_on_demand_it_is_done_behind_the_refusal_and_then_the_lease_is_free(lab: Lab) -> None:
     async def scenario() -> None:
         fences = lab.fences()
-        told = fences.on_demand(blocked(lab))
+        told = fences.fence_blockers(blocked(lab))
         assert told.reason.startswith("stranded: node-2") and told.reason.endswith("fence_x is switching node-2 off")
         assert "fence confirm" not in told.remedy
-        assert fences.on_demand(blocked(lab)).reason == told.reason
+        assert fences.fence_blockers(blocked(lab)).reason == told.reason
         await turn(20)
         assert lab.runs == [OTHER.node] and lab.facts() == [(OTHER.node, OTHER.boot_id)]
 
@@ -48,10 +48,10 @@ def test_on_demand_it_is_done_behind_the_refusal_and_then_the_lease_is_free(lab:
 
 
 def test_if_it_is_not_wanted_the_refusal_names_the_command_that_does_it(lab: Lab) -> None:
-    lab.settings, denied = Fencing(False, AGENTS), blocked(lab)
+    lab.settings, denied = FencingSettings(False, AGENTS), blocked(lab)
 
     async def scenario() -> None:
-        told = lab.fences().on_demand(denied)
+        told = lab.fences().fence_blockers(denied)
         assert told.reason == denied.reason
         assert told.remedy == f"enforcer fence run node-2; or, if it is off for certain, {denied.remedy}"
         await turn(20)
@@ -64,7 +64,7 @@ def test_if_it_is_not_wanted_the_refusal_names_the_command_that_does_it(lab: Lab
 @pytest.mark.parametrize("why", ["no agent", "alive", "ourselves", "one lives", "by time", "by the storage"])
 def test_nobody_is_switched_off_on_demand_if_it_does_not_help(lab: Lab, why: str, wanted: bool) -> None:
     if why == "no agent":
-        lab.settings = Fencing(True, {ME.node: AGENTS[ME.node]})
+        lab.settings = FencingSettings(True, {ME.node: AGENTS[ME.node]})
     elif why == "alive":
         lab.store.present[OTHER.node] = OTHER
     elif why == "ourselves":
@@ -74,7 +74,7 @@ def test_nobody_is_switched_off_on_demand_if_it_does_not_help(lab: Lab, why: str
     elif why == "one lives":
         lab.store.present[THIRD.node] = THIRD
         lab.store.hold(A, THIRD)
-        lab.settings = Fencing(True, {**AGENTS, THIRD.node: AGENTS[OTHER.node]})
+        lab.settings = FencingSettings(True, {**AGENTS, THIRD.node: AGENTS[OTHER.node]})
     else:
         guarantee = Guarantee.CUT if why == "by time" else Guarantee.RESERVATION
         lab.store.ttl_s = 10.0
@@ -84,14 +84,14 @@ def test_nobody_is_switched_off_on_demand_if_it_does_not_help(lab: Lab, why: str
 
     async def scenario() -> None:
         fences = lab.fences()
-        assert fences.on_demand(denied) == denied
+        assert fences.fence_blockers(denied) == denied
         await turn(20)
 
     run(scenario())
     assert lab.runs == [] and lab.facts() == []
 
 
-def test_whom_the_storage_could_preempt_and_who_is_in_the_way_still_is_switched_off(lab: Lab) -> None:
+def test_a_node_that_the_storage_could_preempt_but_that_still_blocks_is_switched_off(lab: Lab) -> None:
     lab.store.records[B, OTHER.node] = replace(lab.store.hold(B), guarantee=Guarantee.RESERVATION)
     lab.store.gone = frozenset({(OTHER.node, OTHER.boot_id)})
 
@@ -104,7 +104,7 @@ def test_whom_the_storage_could_preempt_and_who_is_in_the_way_still_is_switched_
 
 
 @pytest.mark.parametrize("quorum", [Quorum.LOST, Quorum.UNKNOWN])
-def test_who_has_no_quorum_switches_nobody_off(lab: Lab, quorum: Quorum) -> None:
+def test_a_node_without_quorum_switches_nobody_off(lab: Lab, quorum: Quorum) -> None:
     lab.quorum = quorum
 
     async def scenario() -> None:
@@ -134,7 +134,7 @@ def test_what_has_changed_before_the_power_goes_keeps_it_on(lab: Lab, what: str,
             lab.meanwhile = changes
         else:
             changes()
-        lab.fences().on_demand(denied)
+        lab.fences().fence_blockers(denied)
         await turn(20)
 
     run(scenario())
@@ -178,7 +178,7 @@ def test_after_a_failure_it_is_tried_again_later_and_later(lab: Lab) -> None:
     assert lab.facts() == []
 
 
-def test_on_demand_nobody_is_taken_for_off_who_was_so_before(lab: Lab) -> None:
+def test_on_demand_a_node_that_was_off_before_is_not_taken_for_fenced(lab: Lab) -> None:
     lab.off_already = True
 
     async def scenario() -> None:
@@ -197,7 +197,7 @@ def with_agents(court: Court, lab: Lab) -> None:
     court.fences = lab.fences()
 
 
-def test_a_caller_who_may_not_wait_is_told_what_is_being_done(court: Court, lab: Lab) -> None:
+def test_a_caller_who_may_not_wait_learns_what_is_being_done(court: Court, lab: Lab) -> None:
     with_agents(court, lab)
     court.rules(SAN)
     verdict = court.judge(mount())[1]

@@ -11,10 +11,10 @@ import pytest
 from lab_node import ME, OTHER, A, B, Node, run
 from lab_view import View
 
-from enforcer.cluster.view import Fencing, NoCluster
+from enforcer.cluster.view import FencingEvent, NoCluster
 from enforcer.daemon.fencing import manager_fencings as module
 from enforcer.daemon.fencing.manager_fencings import SETTLE_S
-from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
+from enforcer.model.lease import Denied, HeldLease, LeaseStatus, Liveness
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.rig.leases import lab_fencings
 
@@ -22,12 +22,12 @@ START_S = 1_000_000.0  # what the clock on the wall says when a test begins
 SCSI = "fence_scsi may leave a node on"
 
 
-def done(at_s: float, node: str = OTHER.node, doubt: str = "") -> Fencing:
+def done(at_s: float, node: str = OTHER.node, doubt: str = "") -> FencingEvent:
     """A fencing that was done so many seconds after the start of the test."""
-    return Fencing(node, "key", done=True, at_s=START_S + at_s, doubt=doubt)
+    return FencingEvent(node, "key", done=True, at_s=START_S + at_s, uncertain_reason=doubt)
 
 
-UNDER_WAY = Fencing(OTHER.node, "key", done=False)
+UNDER_WAY = FencingEvent(OTHER.node, "key", done=False)
 ABANDONED = replace(UNDER_WAY, abandoned=True)
 
 
@@ -57,9 +57,9 @@ class Lab:
             raise EnforcerError(f"{name} is live: it renews its session, so it is not fenced")
         self.recorded.append((name, boot_id, force))
 
-    def look(self, at_s: float, *told: Fencing) -> frozenset[str]:
+    def look(self, at_s: float, *told: FencingEvent) -> frozenset[str]:
         self.now_s, self.view.told = at_s, told
-        return run(self.fencings.look())
+        return run(self.fencings.refresh())
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def test_a_fencing_that_began_after_the_boot_was_known_is_a_fencing_fact(lab: La
         [[]],
     ],
 )
-def test_any_other_fencing_is_none(lab: Lab, looks: Sequence[Sequence[Fencing]]) -> None:
+def test_any_other_fencing_is_none(lab: Lab, looks: Sequence[Sequence[FencingEvent]]) -> None:
     for number, told in enumerate(looks):
         lab.look(40.0 * number, *told)
     assert lab.tried == 0
@@ -108,7 +108,7 @@ def test_after_an_old_fencing_a_new_one_counts(lab: Lab) -> None:
     assert lab.look(80, done(-9), done(-20), done(75)) == {OTHER.node}
 
 
-def test_a_fencing_whose_end_nobody_will_tell_hides_no_later_one(lab: Lab) -> None:
+def test_a_fencing_whose_end_nobody_will_report_hides_no_later_one(lab: Lab) -> None:
     lab.look(0, ABANDONED)
     lab.look(40, ABANDONED)
     assert lab.look(80, ABANDONED, done(75)) == {OTHER.node}
@@ -147,7 +147,7 @@ def test_the_history_that_a_manager_learns_when_it_starts_is_old(lab: Lab) -> No
 
 def silent(lab: Lab, at_s: float) -> None:
     lab.now_s, lab.view.told = at_s, StoreUnavailable("crm_mon does not answer")
-    assert run(lab.fencings.look()) == frozenset()
+    assert run(lab.fencings.refresh()) == frozenset()
 
 
 def test_a_manager_that_was_silent_while_a_node_was_lost_hides_no_fencing(lab: Lab) -> None:
@@ -158,7 +158,7 @@ def test_a_manager_that_was_silent_while_a_node_was_lost_hides_no_fencing(lab: L
     assert lab.look(50, done(-9), done(47)) == {OTHER.node}
 
 
-def test_of_a_manager_that_has_started_anew_only_more_fencings_than_before_count(lab: Lab) -> None:
+def test_of_a_manager_that_has_restarted_only_more_fencings_than_before_count(lab: Lab) -> None:
     """It gets its history back, perhaps bit by bit, with the times of other clocks."""
     lab.look(0, done(-9), done(-20))
     lab.look(40, done(-9), done(-20))
@@ -217,7 +217,7 @@ def test_of_two_fencings_the_one_that_took_the_power_counts(lab: Lab) -> None:
 @pytest.mark.parametrize("remedy", ["", "enforcer fence confirm node-2"])
 def test_a_refusal_says_that_the_holder_was_fenced_and_may_run_on(lab: Lab, remedy: str) -> None:
     held = HeldLease(lab.node.store.hold(B), Liveness.LIVE)
-    denied = Denied(Standing.ELSEWHERE, "in use on node-2", (held,), remedy)
+    denied = Denied(LeaseStatus.ELSEWHERE, "in use on node-2", (held,), remedy)
     lab.look(0)
     assert lab.fencings.explain(denied) == denied
     lab.look(60, done(55, doubt=SCSI))
@@ -227,7 +227,7 @@ def test_a_refusal_says_that_the_holder_was_fenced_and_may_run_on(lab: Lab, reme
     assert told.remedy == (remedy or f"when it is off for certain: {command}")
 
 
-def test_an_old_fencing_that_is_heard_of_late_takes_nothing_from_who_lives(lab: Lab) -> None:
+def test_an_old_fencing_that_is_reported_late_takes_nothing_from_a_live_node(lab: Lab) -> None:
     """The history of fencings comes to a node that joins a while after the rest."""
     lab.node.store.gone_after_s, lab.live_until_s = 60, 1000
     lab.look(0)
@@ -243,7 +243,7 @@ def test_a_fencing_is_waited_with_until_its_store_calls_the_node_gone(lab: Lab) 
     assert [bool(lab.look(at_s, done(+30))) for at_s in (40, 90, 149, 151)] == [False, False, False, True]
 
 
-def test_who_has_no_lease_needs_no_fencing_fact(lab: Lab) -> None:
+def test_a_node_without_a_lease_needs_no_fencing_fact(lab: Lab) -> None:
     lab.node.store.records.clear()
     lab.node.store.hold(A, replace(ME, session="earlier"))
     lab.look(0)
@@ -251,14 +251,14 @@ def test_who_has_no_lease_needs_no_fencing_fact(lab: Lab) -> None:
     assert lab.tried == 0
 
 
-def test_only_who_is_in_the_way_is_looked_for(lab: Lab) -> None:
+def test_only_blockers_are_checked(lab: Lab) -> None:
     held = HeldLease(lab.node.store.hold(B), Liveness.LIVE)
 
     async def scenario() -> None:
-        assert not await lab.fencings.freed((held,))  # seen for the first time
+        assert not await lab.fencings.check_fenced((held,))  # seen for the first time
         lab.now_s, lab.view.told = 60, (done(55),)
-        assert await lab.fencings.freed((held,)) and not await lab.fencings.freed(())
-        assert not await lab_fencings(NoCluster(), lab.node.store, ME.node).freed((held,))
+        assert await lab.fencings.check_fenced((held,)) and not await lab.fencings.check_fenced(())
+        assert not await lab_fencings(NoCluster(), lab.node.store, ME.node).check_fenced((held,))
 
     asyncio.run(scenario())
 
@@ -267,7 +267,7 @@ def test_the_answer_for_an_opinion_proves_a_fencing_without_another_question(lab
     held = HeldLease(lab.node.store.hold(B), Liveness.LIVE)
     lab.look(0)
     lab.now_s, lab.view.recent, lab.view.told = 60, (done(55),), StoreUnavailable("it must not be asked")
-    assert run(lab.fencings.freed((held,))) and lab.recorded == FENCED
+    assert run(lab.fencings.check_fenced((held,))) and lab.recorded == FENCED
 
 
 def test_the_manager_is_asked_if_that_answer_frees_nothing(lab: Lab) -> None:
@@ -275,7 +275,7 @@ def test_the_manager_is_asked_if_that_answer_frees_nothing(lab: Lab) -> None:
     lab.look(0)
     lab.now_s, lab.view.recent = 60, (done(55, "node-3"),)
     lab.view.told = (*lab.view.recent, done(59))
-    assert run(lab.fencings.freed((held,))) and lab.recorded == FENCED
+    assert run(lab.fencings.check_fenced((held,))) and lab.recorded == FENCED
 
 
 def test_a_new_boot_is_never_compared_with_an_answer_from_before_it_was_seen(lab: Lab) -> None:
@@ -285,21 +285,21 @@ def test_a_new_boot_is_never_compared_with_an_answer_from_before_it_was_seen(lab
     held = HeldLease(lab.node.store.hold(A, replace(OTHER, node="node-3")), Liveness.LIVE)
     lab.now_s, lab.view.recent = 60, (done(55, "node-4"),)
     lab.view.told = (*lab.view.recent, done(90, "node-3"))
-    assert not run(lab.fencings.freed((held,))) and lab.tried == 0
+    assert not run(lab.fencings.check_fenced((held,))) and lab.tried == 0
 
 
-def test_a_use_gets_the_fencing_that_a_look_under_way_records(lab: Lab) -> None:
+def test_a_use_gets_the_fencing_that_a_running_check_records(lab: Lab) -> None:
     held, asked = HeldLease(lab.node.store.hold(B), Liveness.LIVE), list[float]()
     lab.look(0)
     lab.now_s = 60
 
-    async def slowly() -> tuple[Fencing, ...]:
+    async def slowly() -> tuple[FencingEvent, ...]:
         asked.append(lab.now_s)
         await asyncio.sleep(0)
         return (done(55),)
 
     async def scenario() -> bool:
-        return (await asyncio.gather(lab.fencings.look(), lab.fencings.freed((held,))))[1]
+        return (await asyncio.gather(lab.fencings.refresh(), lab.fencings.check_fenced((held,))))[1]
 
     lab.view.fencings = slowly
     assert run(scenario()) and len(asked) == 1

@@ -13,14 +13,14 @@ from lab_group import BLANK, DISK, LOCAL, on_a_host
 from enforcer.cluster.pacemaker import pacemaker
 from enforcer.cluster.pacemaker.corosync import Corosync, Votes
 from enforcer.cluster.pacemaker.named_devices import NamedDevices
-from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
-from enforcer.cluster.view import Site
+from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
+from enforcer.cluster.view import ResolvedDevice
 from enforcer.daemon import assembly
-from enforcer.daemon.devices.known import Known
-from enforcer.daemon.health.without_rule import WithoutRule
+from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.health.without_rule import DisksWithoutRule
 from enforcer.daemon.wiring import pacemaker as wiring
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, guards
+from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.settings import ViewKind
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.machine import Machine, lv_uuid, naa, page83
@@ -78,7 +78,9 @@ def cluster(tmp_path, monkeypatch, root_asks):
     monkeypatch.setattr(assembly, "make_view", make_view)
     monkeypatch.setattr(pacemaker, "_output", made.output)
     monkeypatch.setattr(Corosync, "votes", votes)
-    monkeypatch.setattr(wiring, "locate", lambda path, resolve: Site(PATHS[path], ()) if path in PATHS else None)
+    monkeypatch.setattr(
+        wiring, "locate", lambda path, resolve: ResolvedDevice(PATHS[path], ()) if path in PATHS else None
+    )
     return made
 
 
@@ -138,7 +140,7 @@ def test_it_is_logged_unasked_for_one_read_in_five_minutes_and_status_reads_no_m
 
 def test_only_the_labels_of_shared_disks_without_a_rule_are_read(tmp_path, cluster, monkeypatch):
     async def scenario(host):
-        monkeypatch.setattr(wiring.Labels, "of", of)
+        monkeypatch.setattr(wiring.LabelCache, "read", of)
         return await cluster.named()
 
     async def of(_, devices, *, anew):
@@ -165,12 +167,14 @@ def machine(tmp_path):
 def named(machine, name, policy="", *, seen=False, alone=True, system=""):
     """List the subjects of the findings for a resource on this device."""
     identities, rules = machine.ids(), parse.parse(policy)
-    identities.learn_all()
-    facts = Facts(frozenset({"node-2"} if seen else ()), alone=alone)
-    devices = [replace(each, system=system) for each in identities.all()]
-    known = {each.dev: Known(each, guards(rules, each, facts), facts) for each in devices}
-    found = NamedDevices([Managed("db", ("/dev/x",))], devices, {"/dev/x": known[machine.number(name)].device}, {})
-    return [each.subject for each in WithoutRule(rules, known, alone=alone).findings(found)]
+    identities.read_all_names()
+    facts = PolicyFacts(frozenset({"node-2"} if seen else ()), alone=alone)
+    devices = [replace(each, system=system) for each in identities.resolve_all()]
+    known = {each.dev: KnownDevice(each, decide_guard(rules, each, facts), facts) for each in devices}
+    found = NamedDevices(
+        [ManagedResource("db", ("/dev/x",))], devices, {"/dev/x": known[machine.number(name)].device}, {}
+    )
+    return [each.subject for each in DisksWithoutRule(rules, known, alone=alone).findings(found)]
 
 
 def test_a_partition_needs_a_rule_for_itself_or_its_lun(machine):

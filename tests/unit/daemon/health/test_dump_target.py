@@ -15,7 +15,7 @@ FILES = {
     "etc/fstab": "/dev/var /var ext4\nUUID=1 /srv ext4\n/dev/own /own ext4\n/srv/a /bound none bind\n",
     "etc/systemd/system/ha.mount": "[Mount]\nWhat=/dev/ha\nWhere=/ha\n",
     "dev/disk/by-uuid/other": "",
-    note.FILE: note.Note(DISKS).text(),
+    note.FILE: note.BootNote(DISKS).text(),
     ENABLED: "",
 }
 

@@ -23,11 +23,11 @@ def test_a_refusal_brings_the_finding_before_the_next_regular_check(monkeypatch)
             raise StoreFull("it is full", hint="make room")
 
     async def scenario():
-        room = store_room.StoreRoom(SimpleNamespace(check_room=check_room), "etcd")
+        room = store_room.StoreSpaceWatch(SimpleNamespace(check_space=check_room), "etcd")
         task = asyncio.create_task(room.run())
         await until(lambda: checks)
         assert not room.findings()
-        room.hear(None, Verdict(Effect.REFUSE, 16, Source.STORE, "no"))
+        room.on_verdict(None, Verdict(Effect.REFUSE, 16, Source.STORE, "no"))
         await until(room.findings)
         assert [(x.code, x.subject, x.remedy) for x in room.findings()] == [("store-full", "etcd", "make room")]
         task.cancel()

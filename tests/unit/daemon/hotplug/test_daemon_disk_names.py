@@ -22,7 +22,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
 from enforcer.settings import parse
 from enforcer.storage.identity import given_names
-from enforcer.storage.identity.given_names import find_names
+from enforcer.storage.identity.given_names import make_name_resolver
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import Does, LabDisks
@@ -79,7 +79,7 @@ class Node:
         self.disks, self.tables = LabDisks(machine.root), DictTables()
         for dev in (VDB, VDC):
             self.disks.write(dev, 0, b"")
-        self.names = find_names(parse(f"[disks]\ndb = 'UUID={UUID}'", "f").disks.names, self.disks, "n1")
+        self.names = make_name_resolver(parse(f"[disks]\ndb = 'UUID={UUID}'", "f").disks.names, self.disks, "n1")
         self.devices = Devices(
             self.tables,
             Identities(machine.root, node="n1", given=self.names),
@@ -100,9 +100,9 @@ class Node:
         return GuardState(self.tables.guard.get(dev.to_kernel()).state)
 
 
-def test_a_new_disk_is_refused_until_it_was_read_and_the_next_one_who_asks_has_it_read(machine: Machine) -> None:
+def test_a_new_disk_is_refused_until_it_was_read_and_the_next_caller_has_it_read(machine: Machine) -> None:
     node = Node(machine)
-    node.devices.scanner.rescan()
+    node.devices.scanner.initial_scan()
     new = DevNum(254, 48)
     machine.plain("vdd", str(new), where="pci0/virtio3")
     node.format(new)
@@ -123,9 +123,9 @@ def test_a_disk_that_hangs_is_refused_and_holds_up_neither_the_loop_nor_other_di
     answers = node.disks.hang(Does.READ, VDB)
 
     async def life() -> None:
-        await asyncio.to_thread(node.devices.scanner.rescan)
+        await asyncio.to_thread(node.devices.scanner.initial_scan)
         assert "cannot be read" in node.devices.known[VDB].device.problem
-        assert node.state(VDB) is GuardState.FREE and node.devices.uses.lost() == [VDB]
+        assert node.state(VDB) is GuardState.FREE and node.devices.uses.lost_devices() == [VDB]
         assert node.devices.known[VDC].device.resources[0].lun == "given-db"
         looking = asyncio.create_task(node.naming.run())
         answers.set()
@@ -140,7 +140,7 @@ def test_a_disk_that_hangs_is_refused_and_holds_up_neither_the_loop_nor_other_di
 
 def test_without_names_there_is_nothing_to_read(machine: Machine) -> None:
     disks = LabDisks(machine.root)
-    assert find_names({}, disks, "n1") is None
+    assert make_name_resolver({}, disks, "n1") is None
     run(DiskNaming(Node(machine).devices.scanner, None).run())  # ends at once
     assert not disks.done
 

@@ -27,7 +27,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 @asynccontextmanager
 async def listening(node: Node) -> AsyncIterator[Hotplug]:
-    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, looked_at=lambda _: None)) as hotplug:
+    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, on_scanned=lambda _: None)) as hotplug:
         task = asyncio.create_task(hotplug.run())
         yield hotplug
         assert not task.done()
@@ -43,7 +43,7 @@ def test_a_new_device_is_guarded_as_its_rule_says(node: Node) -> None:
     async def scenario() -> None:
         async with listening(node) as hotplug:
             comes(node, disk(NEW, "sdd", ResourceId("wwn-d")))
-            hotplug.look_soon(NEW, added=True)
+            hotplug.schedule_scan(NEW, added=True)
             await until(lambda: node.entry(NEW) is not None)
             assert node.state(NEW) is GuardState.FREE
 
@@ -66,32 +66,32 @@ class SlowLook:
         return found
 
 
-def test_a_device_that_went_while_it_was_looked_at_stays_unknown(node: Node) -> None:
+def test_a_device_that_went_while_it_was_scanned_stays_unknown(node: Node) -> None:
     """Its number may be another disk's by the time the look is over."""
     slow = SlowLook(node, NEW)
 
     async def scenario() -> None:
         async with listening(node) as hotplug:
             comes(node, disk(NEW, "sdd"))
-            hotplug.look_soon(NEW)
+            hotplug.schedule_scan(NEW)
             await until(slow.seen.is_set)
             del node.there[NEW]
             node.devices.classifier.forget(NEW)
             slow.go_on.set()
             comes(node, disk(SECOND, "sdb", B, system="holds /usr"))
-            hotplug.look_soon(SECOND)  # looked at after the other
+            hotplug.schedule_scan(SECOND)  # looked at after the other
             await until(lambda: node.state(SECOND) is GuardState.UNGUARDED)
             assert node.entry(NEW) is None and NEW not in node.devices.known
 
     run(scenario())
 
 
-def test_who_wants_to_use_a_disk_is_judged_by_the_one_that_has_the_number_now(node: Node) -> None:
+def test_a_request_for_a_disk_is_judged_by_the_one_that_has_the_number_now(node: Node) -> None:
     slow = SlowLook(node, NEW)
 
     async def scenario() -> None:
         comes(node, disk(NEW, "sdd"))
-        finding = asyncio.create_task(node.devices.scanner.find([NEW]))
+        finding = asyncio.create_task(node.devices.scanner.scan_for_use([NEW]))
         await until(slow.seen.is_set)
         comes(node, disk(NEW, "sde", ResourceId("wwn-e")))
         slow.go_on.set()
@@ -102,24 +102,24 @@ def test_who_wants_to_use_a_disk_is_judged_by_the_one_that_has_the_number_now(no
 
 
 @pytest.mark.parametrize("newer", ["a request", "a table is loaded"])
-def test_a_slow_look_does_not_undo_what_is_known_since(node: Node, newer: str) -> None:
+def test_a_slow_scan_does_not_undo_what_is_known_since(node: Node, newer: str) -> None:
     """A map that was nobody's business may lie on a shared disk by the time the look is over."""
     node.add(disk(MAP, "dm-9", size_bytes=1 << 20))
     assert node.state(MAP) is GuardState.UNGUARDED
     slow = SlowLook(node, MAP)
 
     async def scenario() -> None:
-        looking = asyncio.create_task(node.devices.scanner.look_at([MAP]))
+        looking = asyncio.create_task(node.devices.scanner.scan([MAP]))
         await until(slow.seen.is_set)
         node.devices.scanner.expect_table(node.there[MAP])
         comes(node, disk(MAP, "dm-9", B, below=(SECOND,), size_bytes=1 << 20))
         if newer == "a request":
-            await node.devices.scanner.find([MAP])
+            await node.devices.scanner.scan_for_use([MAP])
         slow.go_on.set()
         await looking
-        await node.devices.classifier.judge_again()  # the policy is reloaded
+        await node.devices.classifier.reclassify()  # the policy is reloaded
         assert node.entry(MAP) is None or node.state(MAP) is GuardState.FREE
-        await node.devices.scanner.look_at([MAP])
+        await node.devices.scanner.scan([MAP])
         assert node.state(MAP) is GuardState.FREE
 
     run(scenario())
@@ -139,28 +139,28 @@ def test_a_device_that_comes_while_all_are_listed_stays_known(node: Node) -> Non
 
     async def scenario() -> None:
         async with listening(node) as hotplug:
-            looking = asyncio.create_task(node.devices.scanner.look_again())
+            looking = asyncio.create_task(node.devices.scanner.scan_all())
             await until(listed.is_set)
             comes(node, disk(NEW, "sdd", ResourceId("wwn-d")))
-            hotplug.look_soon(NEW, added=True)
+            hotplug.schedule_scan(NEW, added=True)
             await until(lambda: NEW in node.devices.known)
             del node.there[SECOND]
             go_on.set()
             await looking
             assert node.state(NEW) is GuardState.FREE and "wwn-d" in node.devices.publication.luns()
-            await node.devices.scanner.look_again()
+            await node.devices.scanner.scan_all()
             assert SECOND not in node.devices.known
 
     run(scenario())
 
 
-def test_after_lost_events_everything_is_looked_at(node: Node) -> None:
+def test_after_lost_events_everything_is_scanned(node: Node) -> None:
     async def scenario() -> None:
         async with listening(node) as hotplug:
             comes(node, disk(NEW, "sdd", ResourceId("wwn-d")))
             del node.there[SECOND]
             hotplug._uevents.take_rescan = lambda: True
-            hotplug._hear()
+            hotplug._on_uevents()
             await until(lambda: NEW in node.devices.known)
             assert SECOND not in node.devices.known and node.entry(SECOND) is None
 
@@ -174,7 +174,7 @@ def test_an_array_without_members_is_marked_as_unstarted(node: Node, size: int) 
 
 
 @pytest.mark.parametrize("seen_empty", [True, False])
-def test_an_array_that_is_first_opened_while_it_is_looked_at_gets_its_entry(node: Node, seen_empty: bool) -> None:
+def test_an_array_that_is_first_opened_while_it_is_scanned_gets_its_entry(node: Node, seen_empty: bool) -> None:
     """That open changes the array's sequence number without an event."""
     array = DevNum(9, 1)
     if seen_empty:
@@ -182,12 +182,12 @@ def test_an_array_that_is_first_opened_while_it_is_looked_at_gets_its_entry(node
     slow = SlowLook(node, array)
     identities = node.devices.scanner._identities
     identities.generation = lambda dev: (str(dev), str(slow.go_on.is_set()))
-    identities.together = lambda devices: [(identities.generation(dev), identities.resolve(dev)) for dev in devices]
+    identities.resolve_many = lambda devices: [(identities.generation(dev), identities.resolve(dev)) for dev in devices]
 
     async def scenario() -> None:
         async with listening(node) as hotplug:
             comes(node, disk(array, "md1", B, below=(SECOND,), size_bytes=1 << 24))
-            hotplug.look_soon(array)
+            hotplug.schedule_scan(array)
             await until(slow.seen.is_set)
             slow.go_on.set()
             await until(lambda: node.entry(array) is not None and node.state(array) is GuardState.FREE)

@@ -19,17 +19,17 @@ def lab(tmp_path, monkeypatch):
     program.write_text(f'#!/bin/sh\necho "$@" >>{tmp_path}/told\ntest ! -e {tmp_path}/fails\n')
     program.chmod(0o755)
     (tmp_path / "told").touch()
-    monkeypatch.setattr(multipathd, "untrusted", lambda _: "")
+    monkeypatch.setattr(multipathd, "untrusted_reason", lambda _: "")
     monkeypatch.setattr(multipathd, "time", SimpleNamespace(monotonic=lambda: clock.now))
-    store = SimpleNamespace(trouble="")
+    store = SimpleNamespace(error="")
 
     def after(daemon, seconds):
         clock.now += seconds
-        asyncio.run(daemon.once())
+        asyncio.run(daemon.run_once())
         return (tmp_path / "told").read_text().split()
 
     def start():
-        return multipathd.Multipathd(tmp_path, store, lambda *_: None, [str(program)])
+        return multipathd.MultipathdRetry(tmp_path, store, lambda *_: None, [str(program)])
 
     return SimpleNamespace(start=start, after=after, store=store, fails=tmp_path / "fails")
 
@@ -38,7 +38,7 @@ def hear(daemon, comm="multipathd", effect=Effect.REFUSE):
     daemon.hear(SimpleNamespace(caller=SimpleNamespace(comm=comm)), SimpleNamespace(effect=effect))
 
 
-def test_it_is_told_once_and_only_after_it_was_refused(lab):
+def test_multipathd_is_notified_once_and_only_after_it_was_refused(lab):
     daemon = lab.start()
     hear(daemon, comm="mount")
     hear(daemon, effect=Effect.PERMIT)
@@ -47,12 +47,12 @@ def test_it_is_told_once_and_only_after_it_was_refused(lab):
     assert lab.after(daemon, 1) == lab.after(daemon, 600) == lab.after(lab.start(), 1) == ["reconfigure"]
 
 
-def test_the_next_daemon_tells_it_if_this_one_has_not(lab):
+def test_the_next_daemon_notifies_it_if_this_one_has_not(lab):
     hear(lab.start())
     assert lab.after(lab.start(), 1) == ["reconfigure"]
 
 
-def test_one_that_is_refused_again_and_again_is_told_ever_more_seldom(lab):
+def test_one_that_is_refused_again_and_again_is_notified_ever_more_seldom(lab):
     daemon = lab.start()
     for _ in range(64):
         hear(daemon)
@@ -60,21 +60,21 @@ def test_one_that_is_refused_again_and_again_is_told_ever_more_seldom(lab):
     assert len(told) == 6
 
 
-def test_it_is_told_at_once_when_the_store_is_back(lab):
-    daemon, lab.store.trouble = lab.start(), "no answer"
+def test_multipathd_is_notified_at_once_when_the_store_is_back(lab):
+    daemon, lab.store.error = lab.start(), "no answer"
     for _ in range(20):
         hear(daemon)
         told = lab.after(daemon, 1)
-    lab.store.trouble = ""
+    lab.store.error = ""
     assert (len(told), len(lab.after(daemon, 0))) == (1, 2)
 
 
-def test_it_is_told_at_once_when_a_cut_is_over(lab):
+def test_multipathd_is_notified_at_once_when_a_cut_is_over(lab):
     daemon = lab.start()
     for _ in range(20):
         hear(daemon)
         told = lab.after(daemon, 1)
-    daemon.at_once()
+    daemon.schedule_now()
     assert len(lab.after(daemon, 0)) == len(told) + 1
 
 

@@ -9,7 +9,7 @@ import pytest
 from lab_node import OTHER, Node, run
 from lab_reconciling import Round
 
-from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 from enforcer.model.lease import NodeRecord
 from enforcer.policy.rules import Match, Rule
@@ -20,9 +20,9 @@ SDA, VDB = DevNum(8, 0), DevNum(254, 16)
 ALL = Rule("all", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("*",)))
 
 
-def begin(node: Node, machine: Machine, *others: Published) -> Round:
+def begin(node: Node, machine: Machine, *others: PublishedFacts) -> Round:
     node.there.clear()
-    for device in machine.ids().all():
+    for device in machine.ids().resolve_all():
         node.add(device)
     turn = Round(node, machine.root / "seen.json")
     turn.start()
@@ -40,7 +40,7 @@ def scsi(tmp_path: Path) -> Machine:
 
 def test_the_scsi_node_takes_the_name_of_virtio_blk_too_while_another_node_has_it(node: Node, scsi: Machine) -> None:
     async def scenario() -> None:
-        turn = begin(node, scsi, Published(frozenset({SERIAL})))
+        turn = begin(node, scsi, PublishedFacts(frozenset({SERIAL})))
         await turn.go()
         theirs = node.store.hold(ResourceId(SERIAL))
         denied = await node.refused(node.devices.known[SDA].device)
@@ -54,7 +54,7 @@ def test_among_scsi_nodes_the_wwn_is_its_only_name(node: Node, scsi: Machine) ->
     """Many machines have a disk with the serial number "data"."""
 
     async def scenario() -> None:
-        another = Published(frozenset({"wwn-0x5000c50015ea71ad"}), former=frozenset({SERIAL}))
+        another = PublishedFacts(frozenset({"wwn-0x5000c50015ea71ad"}), former=frozenset({SERIAL}))
         turn = begin(node, scsi, another)
         await turn.go()
         device = node.devices.known[SDA].device

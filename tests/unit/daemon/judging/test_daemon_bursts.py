@@ -117,7 +117,7 @@ async def test_another_table_for_an_active_volume_goes_by_the_disk(host: Host) -
 
 
 @hosted
-async def test_new_maps_are_looked_at_when_their_command_has_ended(host: Host) -> None:
+async def test_new_maps_are_scanned_when_their_command_has_ended(host: Host) -> None:
     with host.another_command():
         await host.activate(0, 1)
         await host.pass_s(2 * EVERY_S)
@@ -127,7 +127,7 @@ async def test_new_maps_are_looked_at_when_their_command_has_ended(host: Host) -
 
 
 @hosted
-async def test_a_command_that_lives_on_puts_off_the_looks_only_while_it_makes_maps(host: Host) -> None:
+async def test_a_command_that_lives_on_puts_off_the_scans_only_while_it_makes_maps(host: Host) -> None:
     for volume in range(3):
         await host.activate(volume)
         await host.pass_s((QUIET_ROUNDS - 1) * EVERY_S)
@@ -146,7 +146,7 @@ async def test_the_end_of_one_command_leaves_the_maps_of_another_waiting(host: H
 
 
 @hosted
-async def test_a_use_does_not_wait_for_the_command_and_keeps_its_lease_after_the_look(host: Host) -> None:
+async def test_a_use_does_not_wait_for_the_command_and_keeps_its_lease_after_the_scan(host: Host) -> None:
     await host.activate(0, 1)
     assert await host.mount(map_of(0))
     assert (host.state(map_of(0)), host.state(map_of(1))) == (GuardState.LIVE, None)
@@ -155,7 +155,7 @@ async def test_a_use_does_not_wait_for_the_command_and_keeps_its_lease_after_the
 
 
 @hosted
-async def test_the_looks_wait_for_first_uses_but_not_for_a_caller_who_tries_again(host: Host) -> None:
+async def test_the_scans_wait_for_first_uses_but_not_for_a_caller_who_tries_again(host: Host) -> None:
     with host.another_command():
         await host.activate(0, 1, 2, 3)
     host.write_group({})
@@ -167,7 +167,7 @@ async def test_the_looks_wait_for_first_uses_but_not_for_a_caller_who_tries_agai
 
 
 @hosted
-async def test_a_map_that_changes_after_the_look_for_its_use_is_looked_at_again(host: Host) -> None:
+async def test_a_map_that_changes_after_the_scan_for_its_use_is_scanned_again(host: Host) -> None:
     await host.activate(0)
     assert await host.mount(map_of(0))
     host.machine.write(host.machine.dirs["dm-0"] / "dm/name", "vg-renamed\n")
@@ -177,7 +177,7 @@ async def test_a_map_that_changes_after_the_look_for_its_use_is_looked_at_again(
 
 
 @hosted
-async def test_a_map_that_its_use_could_not_resolve_is_looked_at_again(host: Host) -> None:
+async def test_a_map_that_its_use_could_not_resolve_is_scanned_again(host: Host) -> None:
     await host.activate(0)
     size = host.machine.dirs["dm-0"] / "size"
     sectors = size.read_text()
@@ -188,7 +188,7 @@ async def test_a_map_that_its_use_could_not_resolve_is_looked_at_again(host: Hos
     assert not host.parts.devices.known[map_of(0)].device.problem
 
 
-def test_a_use_before_the_look_is_judged_by_the_rules_for_its_volume(tmp_path: Path) -> None:
+def test_a_use_before_the_scan_is_judged_by_the_rules_for_its_volume(tmp_path: Path) -> None:
     async def scenario(host: Host) -> None:
         await host.activate(0, 1)
         assert host.state(map_of(1)) is None
@@ -199,7 +199,7 @@ def test_a_use_before_the_look_is_judged_by_the_rules_for_its_volume(tmp_path: P
 
 
 @hosted
-async def test_a_map_that_goes_before_its_look_leaves_nothing(host: Host) -> None:
+async def test_a_map_that_goes_before_its_scan_leaves_nothing(host: Host) -> None:
     await host.activate(0, 1)
     host.remove(map_of(0))
     await host.pass_s(QUIET_S)
@@ -218,7 +218,7 @@ async def test_a_map_that_goes_in_mid_burst_is_forgotten_before_its_number_is_gi
 
 
 @hosted
-async def test_an_unguarded_map_that_gets_the_number_of_a_waiting_one_is_looked_at_at_once(host: Host) -> None:
+async def test_an_unguarded_map_that_gets_the_number_of_a_waiting_one_is_scanned_at_once(host: Host) -> None:
     await host.activate(0, 1)
     host.remove(map_of(0))
     assert await host.load(map_of(0), "scratch", "", f"{LOCAL} 0")
@@ -238,7 +238,7 @@ async def test_a_disk_that_comes_in_mid_burst_does_not_wait_for_the_command(host
 
 
 @hosted
-async def test_a_map_that_is_replaced_while_several_are_looked_at_is_left_out(host: Host) -> None:
+async def test_a_map_that_is_replaced_while_several_are_scanned_is_left_out(host: Host) -> None:
     await host.activate(0, 1, 2)
     ask = host.disks.device_mapper
 
@@ -272,7 +272,7 @@ async def state_of_a_new_map(host: Host) -> GuardState | None:
         pytest.param(rule("/dev/vg/lv1", 'on = ["loop"]\nverdict = "deny"') + SAN, GuardState.FREE, id="no loops"),
     ],
 )
-def test_a_look_is_put_off_only_if_the_guard_does_the_same_without_it(
+def test_a_scan_is_put_off_only_if_the_guard_does_the_same_without_it(
     tmp_path: Path, policy: str, state: GuardState | None
 ) -> None:
     assert on_a_host(tmp_path, state_of_a_new_map, policy=policy) is state
@@ -298,12 +298,12 @@ async def test_these_are_all_names_of_a_volume(host: Host) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_volume_that_a_rule_exempts_by_any_of_its_names_is_looked_at_at_once(tmp_path: Path, name: str) -> None:
+def test_a_volume_that_a_rule_exempts_by_any_of_its_names_is_scanned_at_once(tmp_path: Path, name: str) -> None:
     assert on_a_host(tmp_path, state_of_a_new_map, policy=exempt(name)) is GuardState.UNGUARDED
 
 
 @hosted
-async def test_a_volume_under_the_lease_of_its_whole_disk_is_looked_at_at_once(host: Host) -> None:
+async def test_a_volume_under_the_lease_of_its_whole_disk_is_scanned_at_once(host: Host) -> None:
     assert await host.mount(DISK)
     assert await state_of_a_new_map(host) is GuardState.LIVE
 
@@ -320,5 +320,5 @@ async def test_after_a_reload_the_new_rules_judge_names_that_were_asked_for_befo
         ("lv:*1", (GuardState.FREE, GuardState.UNGUARDED)),
     ):
         host.policy.write_text(exempt(name))
-        await host.parts.reload.now()
+        await host.parts.reload.reload()
         assert (host.state(map_of(0)), host.state(map_of(1))) == states

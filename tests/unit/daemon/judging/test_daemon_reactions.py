@@ -13,7 +13,7 @@ from lab_court import outdated_watch_of
 from lab_node import OTHER, PART, SECOND, A, B, Node, run
 from lab_waiting import until
 
-from enforcer.daemon.judging.reactions import Reactions
+from enforcer.daemon.judging.reactions import KernelEventHandler
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum, UseKind
@@ -33,10 +33,10 @@ class Watched:
         self.looks: list[DevNum] = []
         self.late: dict[int, Verdict] = {}
         recorder: Any = SimpleNamespace(
-            verdict=lambda intent, verdict: self.records.append((intent, verdict)),
+            record_verdict=lambda intent, verdict: self.records.append((intent, verdict)),
             notice=lambda kind, text: self.notices.append((kind, text)),
         )
-        self.reactions = Reactions(
+        self.reactions = KernelEventHandler(
             node.devices,
             node.leases,
             node.current,
@@ -119,13 +119,13 @@ def test_a_refusal_of_the_guard_names_the_holder(watched: Watched, state: GuardS
     assert verdict.remedy == f"end its use on node-2; then {HOLD_OPEN}"
 
 
-def test_a_mount_that_the_guard_refuses_is_not_told_to_open_the_device(watched: Watched) -> None:
+def test_a_mount_that_the_guard_refuses_is_not_advised_to_open_the_device(watched: Watched) -> None:
     _held_by_other(watched)
     watched.on(EventKind.GUARD_REFUSED, state=GuardState.ELSEWHERE, error=-errno.EBUSY, flags=EventFlag.IN_MOUNT)
     assert watched.only()[1].remedy == "enforcer who"
 
 
-def test_a_32_bit_program_is_told_why_a_free_device_was_refused(watched: Watched) -> None:
+def test_a_32_bit_program_learns_why_a_free_device_was_refused(watched: Watched) -> None:
     watched.on(EventKind.GUARD_REFUSED, state=GuardState.FREE, error=-errno.EBUSY, syscall_nr=54)
     intent, verdict = watched.only()
     assert verdict.reason == "no lease is held here, and an ioctl(2) of a 32-bit program cannot ask for one"
@@ -141,7 +141,7 @@ def test_a_stranded_holder_is_named_with_the_command_to_type(watched: Watched) -
     assert verdict.remedy == "enforcer fence confirm node-2 --boot-id boot-9"
 
 
-def test_a_holder_that_is_proven_silent_is_in_nobodys_way(watched: Watched) -> None:
+def test_a_holder_that_is_proven_silent_blocks_nobody(watched: Watched) -> None:
     watched.node.store.present["node-2"] = replace(OTHER, boot_id="boot-10")
     _held_by_other(watched)
     watched.on(EventKind.GUARD_REFUSED, state=GuardState.ELSEWHERE, error=-errno.EBUSY)
@@ -269,18 +269,18 @@ def test_a_mount_ends_its_permit(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize("kind", [EventKind.USE_END, EventKind.SB_GONE])
-def test_the_end_of_a_use_wakes_whoever_gives_back(watched: Watched, kind: EventKind) -> None:
+def test_the_end_of_a_use_wakes_the_releaser(watched: Watched, kind: EventKind) -> None:
     watched.on(kind)
     assert watched.woken and watched.records == []
 
 
-def test_a_use_that_begins_is_no_news(watched: Watched) -> None:
+def test_a_use_that_begins_wakes_nobody_and_is_not_recorded(watched: Watched) -> None:
     watched.on(EventKind.USE_BEGIN)
     assert not watched.woken and watched.records == []
 
 
 @pytest.mark.parametrize(("error", "records"), [(0, 1), (-errno.EBUSY, 0)])
-def test_who_joins_a_live_superblock_has_a_record(watched: Watched, error: int, records: int) -> None:
+def test_a_mount_that_joins_a_live_superblock_has_a_record(watched: Watched, error: int, records: int) -> None:
     watched.on(EventKind.MOUNT_DONE, flags=EventFlag.JOINED, error=error)
     assert [(v.effect, v.source, i.dev) for i, v in watched.records] == [
         (Effect.PERMIT, Source.GUARD, SECOND)
@@ -294,7 +294,7 @@ def test_an_umount_has_a_record(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize("alarm", [*Alarm, 99])
-def test_alarms_are_counted_and_said(watched: Watched, alarm: int) -> None:
+def test_alarms_are_counted_and_reported(watched: Watched, alarm: int) -> None:
     watched.on(EventKind.ALARM, mode=alarm)
     watched.on(EventKind.ALARM, mode=alarm)
     assert watched.reactions.counts["alarms"] == 2
@@ -303,7 +303,7 @@ def test_alarms_are_counted_and_said(watched: Watched, alarm: int) -> None:
 
 
 @pytest.mark.parametrize("kind", [EventKind.DEVICE_ADDED, EventKind.DEVICE_CHANGED])
-def test_devices_that_come_are_looked_at_soon(watched: Watched, kind: EventKind) -> None:
+def test_devices_that_come_are_scanned_soon(watched: Watched, kind: EventKind) -> None:
     async def scenario() -> None:
         watched.on(kind, LOCAL)
         assert watched.looks == []  # not yet: sysfs is behind the event

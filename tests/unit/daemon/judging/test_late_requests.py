@@ -27,17 +27,17 @@ def test_a_late_request_for_a_deleted_disk_does_not_keep_it_among_the_disks_of_i
         await in_use(host, bare)
         (resource,) = host.device("sda").resources
         host.delete("sda")
-        (asked,) = await host.devices.scanner.find([host.numbers["sda"]])
+        (asked,) = await host.devices.scanner.scan_for_use([host.numbers["sda"]])
         assert asked.problem and asked.resources == (resource,)
         host.disk("sdb")
         host.disks.write(host.number("sdb"), 0, b"")
-        await host.devices.scanner.look_at(
+        await host.devices.scanner.scan(
             [host.number("sdb")]
         )  # as for its event: a look at all would find the other gone
         host.count("sda", 0)
         assert await host.held() == 0
         host.devices.classifier.forget_closed()
-        assert [disk.name for disk in host.devices.catalogue.exactly(resource)] == ["sdb"]
+        assert [disk.name for disk in host.devices.catalogue.with_resource(resource)] == ["sdb"]
 
     run(scenario())
 
@@ -50,13 +50,13 @@ def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease
             await in_use(host, bare)
         else:
             host.process(77, "agent", 2, "sda")
-            await UncountedUses(host.devices, host.leases.uses, host.disks).find()
-            assert await host.leases.take_in_use(host.device("sda"), budget_s=LONG_S) is None
+            await UncountedUses(host.devices, host.leases.uses, host.disks).scan()
+            assert await host.leases.acquire_for_existing_use(host.device("sda"), budget_s=LONG_S) is None
         hardware = host.leave_sysfs("sda")
         if restarts:
             await restart(host)
-            await UncountedUses(host.devices, host.leases.uses, host.disks).find()
-        await host.devices.scanner.find([host.numbers["sda"]])
+            await UncountedUses(host.devices, host.leases.uses, host.disks).scan()
+        await host.devices.scanner.scan_for_use([host.numbers["sda"]])
         assert await host.held() == 1
         shutil.rmtree(hardware)
         assert await host.held() == 0

@@ -12,7 +12,7 @@ from lab_court import mount, resolver_of
 from lab_node import SECOND
 
 from enforcer.daemon.base import newest_first
-from enforcer.daemon.base.newest_first import NewestFirst
+from enforcer.daemon.base.newest_first import NewestFirstLock
 from enforcer.daemon.devices import path_watch
 from enforcer.daemon.devices.path_watch import PathWatch
 from enforcer.daemon.requests.request import Request
@@ -40,17 +40,17 @@ async def begun(work):
 
 class Turns:
     def __init__(self):
-        self.turns, self.order, self.go = NewestFirst(), [], asyncio.Event()
+        self.turns, self.order, self.go = NewestFirstLock(), [], asyncio.Event()
 
     async def work(self, name, *, last=False, hangs=False):
-        async with self.turns.turn(last=last):
+        async with self.turns.lock(last=last):
             self.order.append(name)
             await (asyncio.Event() if hangs else self.go).wait()
 
 
 def test_one_works_at_a_time_the_newest_first_and_those_without_a_path_last(monkeypatch):
-    monkeypatch.setattr(newest_first, "LONGEST_S", LONG_S)
-    monkeypatch.setattr(newest_first, "MOST_WAIT_S", LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_HOLD_S", LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_WAIT_S", LONG_S)
 
     async def scenario():
         t = Turns()
@@ -64,8 +64,8 @@ def test_one_works_at_a_time_the_newest_first_and_those_without_a_path_last(monk
     run(scenario())
 
 
-def test_work_that_hangs_loses_its_turn(monkeypatch):
-    monkeypatch.setattr(newest_first, "MOST_WAIT_S", 2 * LONG_S)
+def test_work_that_hangs_loses_its_slot(monkeypatch):
+    monkeypatch.setattr(newest_first, "MAX_WAIT_S", 2 * LONG_S)
 
     async def scenario():
         t = Turns()
@@ -78,8 +78,8 @@ def test_work_that_hangs_loses_its_turn(monkeypatch):
 
 
 def test_newer_work_that_hangs_does_not_add_up(monkeypatch):
-    monkeypatch.setattr(newest_first, "LONGEST_S", 2 * LONG_S)
-    monkeypatch.setattr(newest_first, "MOST_WAIT_S", 0.05)
+    monkeypatch.setattr(newest_first, "MAX_HOLD_S", 2 * LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_WAIT_S", 0.05)
 
     async def scenario():
         t = Turns()
@@ -93,8 +93,8 @@ def test_newer_work_that_hangs_does_not_add_up(monkeypatch):
 
 @pytest.mark.parametrize("steps", range(3), ids=["while it waits", "as its turn comes", "in its turn"])
 def test_a_caller_that_gives_up_blocks_nobody(monkeypatch, steps):
-    monkeypatch.setattr(newest_first, "MOST_WAIT_S", 2 * LONG_S)
-    monkeypatch.setattr(newest_first, "LONGEST_S", 2 * LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_WAIT_S", 2 * LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_HOLD_S", 2 * LONG_S)
 
     async def scenario():
         t = Turns()
@@ -113,7 +113,7 @@ def test_a_caller_that_gives_up_blocks_nobody(monkeypatch, steps):
 class Paths:
     def __init__(self, monkeypatch):
         self.dead, self.looks = set(DEVICES), []
-        monkeypatch.setattr(paths, "no_path", self.no_path)
+        monkeypatch.setattr(paths, "find_no_path", self.no_path)
         monkeypatch.setattr(path_watch, "PAUSE_S", 0.01)
 
     def no_path(self, _disks, dev):
@@ -121,7 +121,7 @@ class Paths:
         return paths.NoPath(str(dev), queues=True) if dev in self.dead else None
 
 
-def test_one_round_looks_at_each_device_once_and_wakes_only_those_whose_path_is_back(monkeypatch):
+def test_one_round_checks_each_device_once_and_wakes_only_those_whose_path_is_back(monkeypatch):
     async def scenario():
         san, watch = Paths(monkeypatch), PathWatch(None)
         waits = [asyncio.create_task(watch.wait(dev, LONG_S)) for dev in DEVICES * 2]
@@ -145,7 +145,7 @@ def test_a_round_that_fails_wakes_all_callers(monkeypatch):
     run(scenario())
 
 
-def test_nothing_is_looked_at_once_the_time_of_all_callers_is_over(monkeypatch):
+def test_nothing_is_checked_once_the_time_of_all_callers_is_over(monkeypatch):
     async def scenario():
         san, watch = Paths(monkeypatch), PathWatch(None)
         assert not await watch.wait(DEVICES[0], 0.05) and not await watch.wait(DEVICES[0], -1)
@@ -166,20 +166,22 @@ def test_a_path_that_returns_after_the_last_round_still_counts(court, monkeypatc
             return False
 
         monkeypatch.setattr(PathWatch, "wait", too_late)
-        request = Request.of(mount())
+        request = Request.from_entry(mount())
         request.deadline_ns = boot_ns()
-        request.found = replace(request.found, device=replace(node.there[SECOND], carrier=True), problem="no live path")
+        request.resolved = replace(
+            request.resolved, device=replace(node.there[SECOND], carrier=True), problem="no live path"
+        )
         await resolver_of(node).await_path(request)
-        assert (request.found.dev, request.found.problem) == (SECOND, "")
+        assert (request.resolved.dev, request.resolved.problem) == (SECOND, "")
 
     run(scenario())
 
 
-def test_the_requests_of_a_burst_look_at_their_devices_one_at_a_time(court, monkeypatch):
-    monkeypatch.setattr(newest_first, "LONGEST_S", LONG_S)
-    monkeypatch.setattr(newest_first, "MOST_WAIT_S", LONG_S)
+def test_the_requests_of_a_burst_check_their_devices_one_at_a_time(court, monkeypatch):
+    monkeypatch.setattr(newest_first, "MAX_HOLD_S", LONG_S)
+    monkeypatch.setattr(newest_first, "MAX_WAIT_S", LONG_S)
     node, looking, at_once = court.node, [], []
-    find = node.devices.scanner.find
+    find = node.devices.scanner.scan_for_use
 
     async def counted(devices):
         looking.extend(devices)
@@ -190,8 +192,8 @@ def test_the_requests_of_a_burst_look_at_their_devices_one_at_a_time(court, monk
 
     async def scenario():
         stage = resolver_of(node)
-        await asyncio.gather(*(stage.find(Request.of(mount())) for _ in range(20)))
+        await asyncio.gather(*(stage.resolve(Request.from_entry(mount())) for _ in range(20)))
         assert max(at_once) == 1
 
-    monkeypatch.setattr(node.devices.scanner, "find", counted)
+    monkeypatch.setattr(node.devices.scanner, "scan_for_use", counted)
     run(scenario())

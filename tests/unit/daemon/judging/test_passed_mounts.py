@@ -30,13 +30,13 @@ DONE = replace(PASSED, kind=EventKind.MOUNT_DONE, passed=None)
 def test_it_has_one_record_unless_its_question_has(node: Node, events: list[KernelEvent], targets: list[str]) -> None:
     recorded = list[Intent]()
     recorder: Any = SimpleNamespace(
-        verdict=lambda intent, _verdict, extra: recorded.append(intent), noticed_program=lambda *_: None
+        record_verdict=lambda intent, _verdict, extra: recorded.append(intent), prefetch_program=lambda *_: None
     )
 
     async def life() -> None:
         mounts = PassedMounts(node.devices, node.current, recorder, "fake")
         for event in events:
-            mounts.hear(event)
+            mounts.on_kernel_event(event)
         mounts.close()
 
     run(life())

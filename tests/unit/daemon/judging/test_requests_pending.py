@@ -16,9 +16,9 @@ from lab_waiting import HANG_S, pass_s
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.judging import pending as module
-from enforcer.daemon.judging.answer_in_time import AnswerInTime
+from enforcer.daemon.judging.answer_in_time import DeadlineJudge
 from enforcer.daemon.judging.pending import PendingRequests
-from enforcer.daemon.prepare.preparation import Preparation
+from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.judge import NO_PODS, Judge, VolumeStages
 from enforcer.daemon.requests.request import Request
@@ -52,13 +52,13 @@ class Kernel:
         policy = CurrentPolicy(Policy(defaults=Defaults(deadline_s=self.deadline_s), generation=4))
         devices: Any = SimpleNamespace(known={})
         stage: Any = SimpleNamespace(
-            judge=None, find=self.find, pass_carrier=None, decide=None, possible=None, reach=None, choose=None
+            judge=None, find=self.find, pass_carrier=None, decide=None, check_leasable=None, choose=None
         )
         stage.await_path, stage.wait = None, self.find
-        stage.unless_copy = lambda _, refusal: asyncio.sleep(0, refusal)
+        stage.recheck_refusal = lambda _, refusal: asyncio.sleep(0, refusal)
         stage.has_lost_name = lambda _: False
         stage.namespaces = lambda _: asyncio.sleep(0)
-        nothing = Preparation(policy, stage, self.find, stage)
+        nothing = MountPreparation(policy, stage, self.find, stage)
         stages = Judge(
             stage,
             stage,
@@ -66,7 +66,7 @@ class Kernel:
             stage,
             stage,
             VolumeStages(stage, stage, stage, stage, reload=lambda judge, request: judge(request)),
-            SimpleNamespace(settle=stage.namespaces, judge=None),
+            SimpleNamespace(forget_gone_readers=stage.namespaces, judge=None),
             new_disks=stage,
             namespaces=stage.namespaces,
             compared_disks=stage,
@@ -75,14 +75,14 @@ class Kernel:
             pods=NO_PODS,
             pools=stage,
             dead_maps=stage,
-            early=SimpleNamespace(note=None),
+            early_reads=SimpleNamespace(record=None),
             under_lease=stage,
             luks=stage,
             outdated=lambda _: asyncio.sleep(0),
         )
-        judge = AnswerInTime(stages, nothing, policy, devices, "etcd", leased=lambda _: False)
+        judge = DeadlineJudge(stages, nothing, policy, devices, "etcd", leased=lambda _: False)
         tables: Any = SimpleNamespace(asks=self.table)
-        leases: Any = SimpleNamespace(taking=SimpleNamespace(permit_over=self.over.append))
+        leases: Any = SimpleNamespace(taking=SimpleNamespace(end_permit=self.over.append))
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)
         self.requests = PendingRequests(tables, judge, leases, recorder, self.answer)
 
@@ -107,7 +107,7 @@ class Kernel:
             asked_ns=boot_ns(), start_ns=start_ns, op=op, tid=TID, tgid=TID, syscall_nr=165, **told
         )
         raw.fstype[: len(fstype)] = list(fstype)
-        self.requests.asked(TID, read)
+        self.requests.on_ask(TID, read)
 
     def says(self, verdict: Verdict) -> None:
         self.verdict.set_result(verdict)
@@ -162,17 +162,17 @@ def test_when_the_daemon_ends_nobody_waits_for_the_rest_of_it() -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(11)
         await turn()
-        assert kernel.requests.waiting() == 1
+        assert kernel.requests.waiting_count() == 1
 
     kernel = play(scenario)
-    assert kernel.short == [11] and not kernel.requests.waiting()
+    assert kernel.short == [11] and not kernel.requests.waiting_count()
 
 
 @pytest.mark.parametrize("op", [abi.Op.FILE_OPEN, abi.Op.SB_MOUNT])
 def test_a_writer_does_not_inherit_the_permit_of_its_interrupted_read(op: abi.Op) -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, op=op, flags=abi.AskFlag.READ_ONLY)
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         kernel.says(PERMIT)
         await turn(20)
         kernel.verdict = asyncio.Future()
@@ -187,14 +187,14 @@ def test_one_request_one_answer_one_record() -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(11, nonce=77, number=3)
         await turn()
-        assert kernel.requests.waiting() == 1 and not kernel.answers
+        assert kernel.requests.waiting_count() == 1 and not kernel.answers
         kernel.says(PERMIT)
         await turn()
 
     kernel = play(scenario)
     ((read, reply),) = kernel.answers
     assert (read, reply.nonce, reply.intent, reply.verdict) == (11, 77, 3, 0)
-    assert kernel.done == [(3, PERMIT)] and kernel.requests.waiting() == 0
+    assert kernel.done == [(3, PERMIT)] and kernel.requests.waiting_count() == 0
     assert kernel.requests.counts == {"asks": 1, "joined": 0, "permits": 1, "refusals": 0, "would_refuse": 0}
 
 
@@ -219,7 +219,7 @@ def test_a_refusal_is_a_negative_errno(verdict: Verdict, word: int) -> None:
 
 
 @pytest.mark.parametrize(("token", "dev"), [(7, 0x800000), (0, 0)])
-def test_the_kernel_hears_whether_a_changed_partition_needs_the_lease_of_its_disk(token: int, dev: int) -> None:
+def test_the_kernel_learns_whether_a_changed_partition_needs_the_lease_of_its_disk(token: int, dev: int) -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.says(replace(PERMIT, token=token))
         kernel.ask(1, op=abi.Op.PARTITION, dev=0x800000)
@@ -243,11 +243,11 @@ def test_a_restarted_call_joins_what_is_pending(clock: Clock) -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, nonce=100, number=3)
         await turn()
-        kernel.requests.interrupted(1)
-        assert kernel.requests.waiting() == 0
+        kernel.requests.on_interrupt(1)
+        assert kernel.requests.waiting_count() == 0
         await clock.go(0.15)
         kernel.ask(2, nonce=200, number=4)  # the kernel has made a new entry, with a new number
-        assert kernel.requests.waiting() == 1
+        assert kernel.requests.waiting_count() == 1
         kernel.says(PERMIT)
         await turn()
 
@@ -262,7 +262,7 @@ def test_a_restarted_call_picks_up_what_was_decided_meanwhile() -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         kernel.says(REFUSE)
         await turn()
         assert not kernel.answers and not kernel.done  # nobody waits: nothing is answered, nothing recorded yet
@@ -279,7 +279,7 @@ def test_a_hundred_interrupts_are_one_request() -> None:
         for read in range(100):
             kernel.ask(read, number=read + 1, nonce=read)
             await turn()
-            kernel.requests.interrupted(read)
+            kernel.requests.on_interrupt(read)
         kernel.ask(100, nonce=100)
         kernel.says(PERMIT)
         await turn()
@@ -289,13 +289,13 @@ def test_a_hundred_interrupts_are_one_request() -> None:
     assert kernel.judged == 1 and kernel.done == [(1, PERMIT)]
 
 
-def test_a_verdict_that_waited_too_long_for_its_caller_is_reached_anew(clock: Clock) -> None:
+def test_a_verdict_that_waited_too_long_for_its_caller_is_reached_again(clock: Clock) -> None:
     """It is still the same request with one record, and nobody is told of the old verdict."""
 
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         kernel.says(PERMIT)
         await turn()
         clock.ns += module.STALE_NS + 1
@@ -335,7 +335,7 @@ def test_another_call_is_another_request() -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         kernel.ask(2, number=4, op=abi.Op.FILE_OPEN, dev=8 << 20)
         kernel.says(PERMIT)
         await turn()
@@ -351,7 +351,7 @@ def test_a_caller_that_runs_on_has_given_up(clock: Clock, monkeypatch: pytest.Mo
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         await clock.go(0.5)
         kernel.says(PERMIT)
         await turn()
@@ -364,12 +364,12 @@ def test_a_caller_that_runs_on_has_given_up(clock: Clock, monkeypatch: pytest.Mo
 
 def test_a_stopped_caller_is_waited_for(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "ABANDONED_S", 0.1)
-    monkeypatch.setattr(module, "_stopped", lambda _tid: True)
+    monkeypatch.setattr(module, "_is_stopped", lambda _tid: True)
 
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         await clock.go(0.4)
         assert not kernel.over
         kernel.ask(2)
@@ -383,13 +383,13 @@ def test_a_caller_that_goes_on_has_time_to_come_back(clock: Clock, monkeypatch: 
     """However long it was stopped: on a busy machine it may take a while from SIGCONT to the next instruction."""
     stopped = True
     monkeypatch.setattr(module, "ABANDONED_S", 0.4)
-    monkeypatch.setattr(module, "_stopped", lambda _tid: stopped)
+    monkeypatch.setattr(module, "_is_stopped", lambda _tid: stopped)
 
     async def scenario(kernel: Kernel) -> None:
         nonlocal stopped
         kernel.ask(1, number=3)
         await turn()
-        kernel.requests.interrupted(1)
+        kernel.requests.on_interrupt(1)
         await clock.go(0.6)
         stopped = False
         await clock.go(0.2)
@@ -406,8 +406,8 @@ def test_a_dead_caller_is_dropped(clock: Clock, monkeypatch: pytest.MonkeyPatch)
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(1, number=3)
         await turn()
-        monkeypatch.setattr(callers, "alive", lambda _tid, _began: False)
-        kernel.requests.interrupted(1)
+        monkeypatch.setattr(callers, "is_alive", lambda _tid, _began: False)
+        kernel.requests.on_interrupt(1)
         await clock.go(0.3)
 
     kernel = play(scenario)
@@ -436,11 +436,11 @@ def test_an_error_of_ours_gets_the_answer_of_a_dead_daemon() -> None:
     assert (kernel.short, kernel.answers, kernel.done) == ([1], [], [])
 
 
-def test_who_asks_without_a_request_gets_no_verdict() -> None:
+def test_a_caller_that_asks_without_a_request_gets_no_verdict() -> None:
     async def scenario(kernel: Kernel) -> None:
-        kernel.requests.asked(TID, 1)
+        kernel.requests.on_ask(TID, 1)
         kernel.table[TID] = abi.Ask(op=99, tid=TID)
-        kernel.requests.asked(TID, 2)
+        kernel.requests.on_ask(TID, 2)
 
     kernel = play(scenario)
     assert kernel.short == [1, 2] and not kernel.answers and not kernel.done
@@ -448,14 +448,14 @@ def test_who_asks_without_a_request_gets_no_verdict() -> None:
 
 def test_an_interrupt_of_what_is_not_known_is_nothing() -> None:
     async def scenario(kernel: Kernel) -> None:
-        kernel.requests.interrupted(9)
+        kernel.requests.on_interrupt(9)
         await turn()
 
     assert not play(scenario).done
 
 
-def test_began_tells_a_reused_thread_apart() -> None:
-    assert callers.alive(TID, start_ticks(TID)) and not callers.alive(TID, start_ticks(TID) + 1)
+def test_the_start_time_distinguishes_a_reused_thread() -> None:
+    assert callers.is_alive(TID, start_ticks(TID)) and not callers.is_alive(TID, start_ticks(TID) + 1)
 
 
 @pytest.mark.parametrize(
@@ -476,7 +476,7 @@ def test_only_the_table_loads_of_one_program_share_a_build_id(op: abi.Op, change
         second.comm[0] = change == "program"
         second.start_ns += change == "process"
         second.asked_ns += 2_000_000_000 * (change == "time")
-        kernel.requests.asked(TID, 2)
+        kernel.requests.on_ask(TID, 2)
         await asyncio.sleep(0)
 
     assert len(play(scenario).began_to_read) == readings

@@ -23,18 +23,18 @@ from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_reserving import P1, TRANSPORTS, World, story
 from lab_waiting import HANG_S, LONG_S, at_rest, in_vain, pass_s, pass_until, until
 
-from enforcer.cluster.view import Opinion, Stance, Use
+from enforcer.cluster.view import Opinion, OpinionKind, UseQuery
 from enforcer.daemon.checks import marks
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.named_leases.leases import NamedLeases, Wish
-from enforcer.daemon.named_leases.owner_process import same
-from enforcer.daemon.reservations.lun_ports import LOOK_S
+from enforcer.daemon.named_leases.leases import NamedLeaseRequest, NamedLeases
+from enforcer.daemon.named_leases.owner_process import reopen_owner
+from enforcer.daemon.reservations.lun_ports import ANSWER_S
 from enforcer.kernel.tables import start_ticks
 from enforcer.model import request_clock
 from enforcer.model.intent import Effect
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.storage import disk_access
-from enforcer.storage.pools.zfs import Command, Config
+from enforcer.storage.pools.zfs import ZfsCommand, ZfsConfig
 from tests.unit.daemon.pools.test_pools import BOOKS, TANK, THIRD, Site
 from tools.rig.array import Array
 from tools.rig.disks import Does
@@ -82,7 +82,7 @@ USES: dict[str, Callable[[Site], Coroutine[Any, Any, Any]]] = {
     "mount of a partition": lambda site: _verdict(site.court, mount(PART)),
     "cluster filesystem": lambda site: _verdict(site.court, mount(THIRD, fstype=b"gfs2")),
     "member of an array": lambda site: site.asks(SECOND),
-    "import of a pool": lambda site: site.zfs(Command.IMPORT, Config(TANK, (b"/dev/c",))),
+    "import of a pool": lambda site: site.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, (b"/dev/c",))),
 }
 
 
@@ -114,7 +114,7 @@ async def test_a_use_is_permitted_whichever_answer_is_slow(site: Site, monkeypat
         assert verdict.effect is Effect.PERMIT and node.store.ours(), (number, verdict.reason)
         if not holds.held:
             break
-        node.leases.taking.permit_over(5)
+        node.leases.taking.end_permit(5)
         node.leases.partitions.forget(DISK)
         assert not await site.settles()
     assert number > 5
@@ -140,7 +140,7 @@ def _after(holds: Holds, serving: Any = Array.serving) -> Any:
 
 
 @story
-async def test_a_slow_path_is_still_heard_if_the_next_one_is_dead(world: World):
+async def test_a_slow_path_still_counts_if_the_next_one_is_dead(world: World):
     node = world.node("node-1", "map")
     holds = Holds(0)
     node.links[0].reach = holds.passes
@@ -164,7 +164,7 @@ async def test_the_only_registered_path_is_waited_for_after_another_has_overtake
     pass_s(0)
     mounting = asyncio.ensure_future(_on_the_clock(node.mount()))
     await until(lambda: holds.held)
-    pass_s(LOOK_S)
+    pass_s(ANSWER_S)
     await until(lambda: node.reservations.member("wwn-a").ports.paths()[0] == node.paths[1])
     assert await holds.during(mounting, 1) == "" and world.holders() == {"node-1": "reservation"}
 
@@ -179,7 +179,7 @@ async def test_after_a_restart_a_slow_path_is_asked_for_its_key_until_it_answers
     other.down = False
     node.start()
     member = node.reservations.member("wwn-a")
-    await member.change(lambda roster: (roster, None))
+    await member.change_roster(lambda roster: (roster, None))
     await member.ports.abilities()
     holds = Holds(0)
     slow.reach = holds.passes
@@ -193,7 +193,7 @@ async def test_after_a_restart_a_slow_path_is_asked_for_its_key_until_it_answers
 
 @pytest.mark.parametrize("use", ["member of an array", "import of a pool"])
 @story
-async def test_a_waiter_whose_last_try_is_slow_learns_who_was_in_its_way(site: Site, use: str):
+async def test_a_waiter_whose_last_try_is_slow_learns_its_blocker(site: Site, use: str):
     store = site.store
     site.court.rules(replace(SAN, wait_s=30.0), deadline_s=30.0)
     site.elsewhere(BOOKS)
@@ -237,7 +237,7 @@ async def test_a_path_that_background_work_has_given_up_is_waited_for(world: Wor
     node.links[0].reach = holds.passes
     look = asyncio.ensure_future(node.reservations.member("wwn-a").ports.report())
     await until(lambda: holds.held)
-    pass_s(LOOK_S)
+    pass_s(ANSWER_S)
     with pytest.raises(TimeoutError):
         await look
     assert await holds.during(_on_the_clock(node.mount())) == "" and world.holders() == {"node-1": "reservation"}
@@ -250,7 +250,7 @@ async def test_other_tasks_and_later_waits_keep_their_own_limits():
 
     with request_clock.running(LONG_S):
         assert await asyncio.create_task(limit_s()) == 2.0
-        with request_clock.own_limits():
+        with request_clock.own_timeouts():
             assert await limit_s() == 2.0
         assert await limit_s() > 2.0 and await request_clock.start(limit_s()) > 2.0
     assert await limit_s() == 2.0
@@ -287,9 +287,9 @@ async def test_a_session_that_ends_beside_a_slow_disk_refuses(court: Court):
 async def test_the_cluster_manager_gets_the_callers_time_and_the_permit_outlasts_it(court: Court):
     node = court.node
 
-    async def opinion(use: Use) -> Opinion:
+    async def opinion(use: UseQuery) -> Opinion:
         assert use.budget_s > SLOW_S
-        return Opinion(Stance.NO_OBJECTION, "")
+        return Opinion(OpinionKind.NO_OBJECTION, "")
 
     court.view.opinion = opinion
     court.rules(*node.policy.rules, deadline_s=LONG_S)
@@ -324,7 +324,7 @@ async def test_the_disks_of_an_import_go_side_by_side_after_the_first(site: Site
     together = threading.Barrier(2, timeout=LONG_S)
     for dev in (SECOND, THIRD):
         site.node.disks.first[Does.MARKS, dev] = together.wait
-    await site.zfs(Command.IMPORT, Config(TANK, (b"/dev/a", b"/dev/b", b"/dev/c")))
+    await site.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, (b"/dev/a", b"/dev/b", b"/dev/c")))
     assert site.admitted() == {DISK, SECOND, THIRD}
 
 
@@ -334,8 +334,8 @@ async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site:
     node.disks.write(SECOND, 4096, bytes(4096))
     site.label(TANK, DISK, SECOND)
     node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
-    await site.watch.look()
-    label = site.watch.readings.label
+    await site.watch.scan()
+    label = site.watch.reader.read_label
     permitted = threading.Event()
 
     def unreadable() -> None:
@@ -350,8 +350,8 @@ async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site:
         return await label(dev, kind)
 
     node.disks.first[Does.MARKS, THIRD] = unreadable
-    site.watch.readings.label = slow_under_the_lease
-    await site.zfs(Command.IMPORT, Config(TANK, (b"/dev/a", b"/dev/b"), auxiliary=(b"/dev/c",)))
+    site.watch.reader.read_label = slow_under_the_lease
+    await site.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, (b"/dev/a", b"/dev/b"), auxiliary=(b"/dev/c",)))
     assert set(node.store.ours()) == {A, B, TANK.resource} and site.admitted() == {DISK, SECOND}
 
 
@@ -370,28 +370,28 @@ async def test_a_member_is_refused_if_its_pool_is_lost_while_its_disk_is_slow(si
 @story
 async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court: Court, tmp_path: Path):
     store = court.node.store
-    store.joining = ""
+    store.join_wait_reason = ""
 
     async def first_call(*_: object, **__: object) -> Denied:
         del store.acquire
-        store.joining = "this node has just reached the lease store"
-        return Denied(Standing.UNKNOWN, "in other words", joining=True)
+        store.join_wait_reason = "this node has just reached the lease store"
+        return Denied(LeaseStatus.UNKNOWN, "in other words", join_wait_reason=True)
 
     store.acquire = first_call
     names = NamedLeases(LeaseClient(store, ME, lambda: None, multi_attached=None), tmp_path, None, lambda *_: None)
-    owner = same(os.getpid(), start_ticks(os.getpid()))
-    assert (await names.acquire(Wish("vip/web", owner, stays=True))).token
+    owner = reopen_owner(os.getpid(), start_ticks(os.getpid()))
+    assert (await names.acquire(NamedLeaseRequest("vip/web", owner, outlives_owner=True))).token
     await names.release("vip/web", within_s=LONG_S)
 
 
 @pytest.mark.parametrize(("problem", "late"), [("in other words", True), ("a label: has not answered yet", False)])
-def test_a_request_looks_again_only_at_a_device_that_is_late(court: Court, monkeypatch, problem: str, late: bool):
+def test_a_request_rechecks_only_a_device_that_is_late(court: Court, monkeypatch, problem: str, late: bool):
     devices = court.node.devices
     looks = [[replace(court.node.there[SECOND], problem=problem, late=late)]]
-    find = devices.scanner.find
+    find = devices.scanner.scan_for_use
 
     async def first_with_a_problem(numbers):
         return looks.pop() if looks else await find(numbers)
 
-    monkeypatch.setattr(devices.scanner, "find", first_with_a_problem)
+    monkeypatch.setattr(devices.scanner, "scan_for_use", first_with_a_problem)
     assert (court.judge(mount())[1].effect is Effect.PERMIT) is late

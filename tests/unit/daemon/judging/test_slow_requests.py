@@ -18,7 +18,7 @@ from lab_waiting import wait_for
 from enforcer.cli.main import main
 from enforcer.cluster.pacemaker import corosync
 from enforcer.daemon import assembly
-from enforcer.daemon.prepare.commands import Commands
+from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.kernel import abi
 from enforcer.util.clock import boot_ns
 from tools.rig import HANG_S
@@ -192,7 +192,7 @@ def test_a_slow_preparation_is_named_without_its_command(play, monkeypatch):
     async def run(_self, command, *_, **__):
         await asyncio.sleep(15 if "S3CRET" in command else 5)
 
-    monkeypatch.setattr(Commands, "call", run)
+    monkeypatch.setattr(CommandRunner, "run_checked", run)
     record = play(late_mount, SAN + 'prepare = [{ run = ["/bin/true", "S3CRET"] }, { run = ["/bin/true"] }]')
     assert "step 2 of 2" in record["reason"] and record["waited"]["step"] == "step 1 of its preparation"
     assert record["latency_us"]["prepare"] >= 19e6
@@ -202,7 +202,7 @@ def test_a_caller_behind_a_release_names_it(play):
     async def scenario(slow):
         assert await slow.host.mount(BLANK)
         answer = slow.hang(Does.DROP)
-        slow.host.gate.tables.ledger.put(BLANK.to_kernel(), abi.Ledger())
+        slow.host.gate.tables.ledger.put(BLANK.to_kernel(), abi.LedgerEntry())
         slow.host.gate.tell(abi.EventKind.USE_END, BLANK)
         await slow.pass_s(3)
         slow.mount(70)
@@ -223,7 +223,7 @@ def test_the_kernels_record_in_mode_audit_names_the_step_of_a_restarted_call(pla
         slow.hang(Does.MARKS)
         read = slow.mount(70)
         await slow.pass_s(18)
-        gate.requests.interrupted(read)
+        gate.requests.on_interrupt(read)
         slow.mount(71)
         answer()
         await slow.pass_s(3)
@@ -244,7 +244,7 @@ def test_the_commands_show_the_step_of_a_caller_that_waits_and_then_gives_up(pla
         line = f"5.0 s  mount[{os.getpid()}]  mount sdb, waits for the marks of sdb"
         assert line in await slow.typed("status")
         assert line in await slow.typed("top", "--once", "--file", str(slow.log))
-        slow.host.gate.requests.interrupted(read)
+        slow.host.gate.requests.on_interrupt(read)
         await slow.pass_s(4)
         record = slow.record(70)
         assert record["reason"] == "the caller was killed or gave up while it waited for the marks of sdb"
@@ -255,7 +255,7 @@ def test_the_commands_show_the_step_of_a_caller_that_waits_and_then_gives_up(pla
     play(scenario)
 
 
-def test_the_verbose_log_tells_the_way_of_a_quick_request_and_its_record_does_not(play, caplog):
+def test_the_verbose_log_shows_the_steps_of_a_quick_request_and_its_record_does_not(play, caplog):
     async def scenario(slow):
         with caplog.at_level(logging.DEBUG, "enforcer"):
             slow.mount(70)

@@ -14,7 +14,7 @@ from lab_node import DISK, SAN, SECOND, A, B, disk, run
 
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.kubernetes import driver_maps
-from enforcer.daemon.kubernetes.driver_maps import DriverMaps
+from enforcer.daemon.kubernetes.driver_maps import DriverMapStage
 from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Match, RuleMode
@@ -38,9 +38,9 @@ def maps(court, node, monkeypatch):
 
     (node.sysfs / "proc/self").mkdir(parents=True)
     (node.sysfs / "proc/self/mountinfo").touch()
-    monkeypatch.setattr(dmtable, "named", lambda _disks, told: replace(court.table, targets=told.targets))
+    monkeypatch.setattr(dmtable, "with_map_identity", lambda _disks, told: replace(court.table, targets=told.targets))
     made = PassiveMaps(node.devices, node.current, node.disks)
-    stage = DriverMaps(SimpleNamespace(await_shared_block=waits), made, node.devices, node.leases, node.disks)
+    stage = DriverMapStage(SimpleNamespace(has_unbound_shared_block=waits), made, node.devices, node.leases, node.disks)
     court.pods = replace(NO_PODS, load=stage.load)
     court.table = PLAIN
     return made
@@ -94,8 +94,8 @@ def test_a_map_in_use_gets_a_new_table_under_its_lease(court, node, maps):
 
 
 def test_a_table_on_a_leased_disk_does_not_wait_for_a_silent_api_server(court, node, maps, monkeypatch):
-    silent = SimpleNamespace(await_shared_block=lambda _: asyncio.Event().wait())
-    court.pods = replace(NO_PODS, load=DriverMaps(silent, maps, node.devices, node.leases, node.disks).load)
+    silent = SimpleNamespace(has_unbound_shared_block=lambda _: asyncio.Event().wait())
+    court.pods = replace(NO_PODS, load=DriverMapStage(silent, maps, node.devices, node.leases, node.disks).load)
     monkeypatch.setattr(driver_maps, "FIND_S", 0)
     run(node.take(node.there[SECOND]))
     assert court.judge(TABLE)[1].token
@@ -107,6 +107,6 @@ def test_a_map_is_no_use_of_its_disk_until_it_gets_a_table_that_writes(maps, tmp
     machine.dm(0, "pv", "", "sdb")
     monkeypatch.setattr(dmtable, "all_targets", lambda *_: tables)
     identities = machine.ids()
-    assert not identities.carries(SECOND), "with another store, every such map is a use"
-    identities.passive = maps.holds
-    assert identities.carries(SECOND) is carried
+    assert not identities.is_held_only_by_carriers(SECOND), "with another store, every such map is a use"
+    identities.passive = maps.is_passive
+    assert identities.is_held_only_by_carriers(SECOND) is carried

@@ -10,13 +10,13 @@ from lab_court import LOCAL, entry, mount, refuses
 from lab_node import ME, SAN, SECOND, B, run
 
 from enforcer.audit import record
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.views import words
 from enforcer.daemon.kubernetes.pod_notes import PodNotes
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.usage import lent_flags
-from enforcer.daemon.usage.lent_flags import LentFlags
+from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import Mode
 from enforcer.model.intent import Effect
@@ -37,7 +37,9 @@ class Kubelet:
         self.workloads, self.asked, self._ro = {}, [], node.sysfs / "sys/dev/block" / str(SECOND) / "ro"
         node.disks.first[Does.SETRO, SECOND] = lambda: self._ro.write_text("1\n")
         node.disks.first[Does.SETRW, SECOND] = lambda: self._ro.write_text("0\n")
-        monkeypatch.setattr(kubelet_mounts, "_number", lambda _root, name: SECOND if name == b"/dev/sdb" else None)
+        monkeypatch.setattr(
+            kubelet_mounts, "_device_number", lambda _root, name: SECOND if name == b"/dev/sdb" else None
+        )
         monkeypatch.setattr(lent_flags, "boot_ns", node.now)
         self._ro.write_text("0\n")
         self.mounts()
@@ -47,7 +49,9 @@ class Kubelet:
 
     def new_flags(self):
         node = self.node
-        return LentFlags(node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
+        return TemporaryReadOnlyFlags(
+            node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs
+        )
 
     async def find(self, paths):
         self.asked.append(paths)
@@ -94,7 +98,7 @@ def test_lease_and_record_name_pod_and_claim(court, node, kubelet, told_by):
     assert node.store.facts[-1].items() >= {"pod": "shop/db", "claim": "shop/data"}.items()
     written = record.build(record.Origin("node-1", "boot"), intent, verdict)
     assert (written["pod"], written["claim"]) == ("shop/db", "shop/data")
-    assert ("pod", "shop/db, with the claim shop/data") in words.explain(Record.of(written)).rows
+    assert ("pod", "shop/db, with the claim shop/data") in words.explain(AuditRecord.from_json(written)).rows
 
 
 def test_an_unguarded_disk_costs_no_question(court, kubelet):
@@ -108,13 +112,13 @@ def test_a_read_only_mount_of_a_read_only_many_claim_is_a_reader_and_leaves_the_
     assert court.judge(staged(AskFlag.READ_ONLY))[1].reader
     assert (kubelet.modes, kubelet.read_only) == ([Mode.PR], True)
     node.count(SECOND, uses=1)
-    node.leases.taking.permit_over(5)
+    node.leases.taking.end_permit(5)
     node.pass_s(600)
-    run(kubelet.flags.take_back_unused())
+    run(kubelet.flags.clear_unused())
     assert kubelet.read_only
     node.count(SECOND, uses=0)
     node.leases.readers.forget_unused()
-    run(kubelet.new_flags().take_back_unused())  # also in the next daemon
+    run(kubelet.new_flags().clear_unused())  # also in the next daemon
     assert not kubelet.read_only
 
 
@@ -131,10 +135,10 @@ def test_the_flag_of_an_administrator_stays(court, node, kubelet):
     kubelet.claim("ReadOnlyMany")
     node.disks.does(Does.SETRO, SECOND)
     court.judge(staged(AskFlag.READ_ONLY))
-    node.leases.taking.permit_over(5)
+    node.leases.taking.end_permit(5)
     node.leases.readers.forget_unused()
     node.pass_s(600)
-    run(kubelet.flags.take_back_unused())
+    run(kubelet.flags.clear_unused())
     assert kubelet.read_only
 
 
@@ -159,14 +163,14 @@ def test_nodes_open_a_block_volume_together_if_its_claim_says_so(court, node, ku
     assert record.build(record.Origin("node-1", "boot"), intent, verdict)["mode"] == "CW"
     assert kubelet.read_only == (mode == "ReadOnlyMany")
     assert node.looked() == [], "the marks on it are the pods' own"
-    assert run(kubelet.stage.want_in_use(node.there[SECOND])).mode is Mode.CW
+    assert run(kubelet.stage.terms_for_existing_use(node.there[SECOND])).mode is Mode.CW
 
 
 def test_a_read_only_block_volume_that_was_open_before_the_gate_is_shared_and_stays_read_only(court, node, kubelet):
     kubelet.claim("ReadOnlyMany", block=True)
     kubelet.bind()
     node.count(SECOND, uses=1)
-    assert run(kubelet.stage.want_in_use(node.there[SECOND])).mode is Mode.CW
+    assert run(kubelet.stage.terms_for_existing_use(node.there[SECOND])).mode is Mode.CW
     node.count(SECOND, uses=0)
     court.judge(mount())
     assert kubelet.read_only
@@ -183,7 +187,7 @@ def test_every_other_use_of_a_block_volume_is_exclusive(court, node, kubelet, ca
 
 
 @pytest.mark.parametrize("mode", list(Mode))
-def test_a_kubelet_can_see_that_its_node_has_let_go_while_another_has_the_volume(court, node, kubelet, mode):
+def test_a_kubelet_can_see_that_its_node_has_released_while_another_has_the_volume(court, node, kubelet, mode):
     node.store.hold(B, mode=mode)
     reads = AskFlag.READ_ONLY | AskFlag.EXCLUSIVE
     verdict = court.judge(entry(comm=b"kubelet", flags=reads))[1]
@@ -195,12 +199,12 @@ def test_a_kubelet_can_see_that_its_node_has_let_go_while_another_has_the_volume
 
 
 def test_a_kubelet_can_see_that_also_for_a_disk_that_gets_no_lease(court, node, kubelet, monkeypatch):
-    monkeypatch.setattr(type(node.devices.table), "double", lambda *_: "two nodes use it")
+    monkeypatch.setattr(type(node.devices.table), "double_use_reason", lambda *_: "two nodes use it")
     assert refuses(court.judge(entry())[1])
     assert court.judge(entry(comm=b"kubelet", flags=AskFlag.READ_ONLY | AskFlag.EXCLUSIVE))[1].commands_only
 
 
-def test_a_claim_that_is_told_too_late_gets_no_exclusive_lease_instead(court, kubelet):
+def test_a_claim_that_is_reported_too_late_gets_no_exclusive_lease_instead(court, kubelet):
     kubelet.slow = True
     assert refuses(court.judge(staged())[1])
     assert kubelet.modes == []
@@ -218,5 +222,5 @@ def test_a_lease_follows_its_pods_and_keeps_the_name_of_one_that_is_gone(court, 
     for pod in ("db", "db", "next", "deleted"):
         kubelet.mounts(f"{SECOND} / {PATH}/{pod} rw - ext4 /dev/sdb rw")
         kubelet.workloads = {f"{PATH}/{name}": Workload((Pod("shop", name, name),)) for name in ("db", "next")}
-        run(notes.once())
+        run(notes.run_once())
     assert noted == [([B], "shop/db"), ([B], "shop/next")]

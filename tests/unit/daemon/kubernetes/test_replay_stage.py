@@ -38,7 +38,7 @@ def verdict_of(snapshot, *flags, **more):
     return run(snapshot.read(*flags, **more))[1]
 
 
-def test_the_pod_reads_after_a_replay_whose_exclusive_lease_was_given_back(node, snapshot):
+def test_the_pod_reads_after_a_replay_whose_exclusive_lease_was_released(node, snapshot):
     verdict = verdict_of(snapshot)
     assert (verdict.reader, snapshot.mode, snapshot.read_only) == (True, Mode.PR, True)
     assert snapshot.replays == ONE_REPLAY
@@ -78,7 +78,7 @@ def test_nothing_is_replayed_while_another_node_has_the_disk(node, snapshot, mod
     assert (snapshot.replays, snapshot.read_only) == ([], False)
 
 
-def test_a_node_that_begins_during_the_replay_of_another_waits_and_reads_beside_it(node, snapshot):
+def test_a_node_that_starts_during_the_replay_of_another_waits_and_reads_beside_it(node, snapshot):
     node.store.hold(B, facts={"read_only": "yes", "claim": "shop/data"})
     steps = [lambda: node.store.hold(B, mode=Mode.PR), lambda: None, snapshot.unmounted, lambda: None]
 
@@ -114,7 +114,7 @@ def test_a_device_that_is_read_only_by_itself_is_refused_as_by_the_kernel_and_ke
 
 
 def test_a_flag_that_an_earlier_reader_has_left_does_not_stop_the_replay(node, snapshot):
-    run(snapshot.flags.lend(node.there[SECOND], 1 << 62))
+    run(snapshot.flags.set_read_only(node.there[SECOND], 1 << 62))
     assert verdict_of(snapshot).reader
     assert snapshot.replays == ONE_REPLAY
 
@@ -134,11 +134,11 @@ def test_without_a_replay_by_the_daemon_the_mount_is_exclusive_and_its_device_wr
     assert snapshot.replays == ONE_REPLAY * case.startswith("it ")
 
 
-def test_no_reader_begins_under_the_exclusive_lease_of_its_replay(node, snapshot, monkeypatch):
+def test_no_reader_starts_under_the_exclusive_lease_of_its_replay(node, snapshot, monkeypatch):
     def still_open():
         snapshot.unmounted()
         node.count(SECOND, uses=1)
-        monkeypatch.setattr(replay_stage, "soon_ns", lambda _: 0)
+        monkeypatch.setattr(replay_stage, "last_try_ns", lambda _: 0)
 
     snapshot.during_replay = still_open
     assert refuses(verdict_of(snapshot))
@@ -163,5 +163,5 @@ def test_an_xfs_is_replayed_with_the_quotas_of_the_pods_mount(snapshot, monkeypa
 
 def test_a_btrfs_that_has_opened_a_writable_device_reads_at_the_next_try(node, snapshot):
     assert refuses(verdict_of(snapshot, AskFlag.OPENED, fstype=b"btrfs"))
-    run(snapshot.flags.take_back_unused())
+    run(snapshot.flags.clear_unused())
     assert verdict_of(snapshot, AskFlag.OPENED, fstype=b"btrfs").reader

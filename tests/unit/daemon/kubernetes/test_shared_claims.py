@@ -5,11 +5,11 @@ import pytest
 from lab_court import mount
 from lab_node import SECOND
 
-from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.counts import UseCounts
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.usage.scan import Usage, Writer
+from enforcer.storage.usage.scan import Usage, WritingProcess
 from tools.rig.tables import DictTables
 
 MEMBER, FILE, CALLER = DevNum(8, 16), 77, 4242
@@ -17,10 +17,12 @@ MEMBER, FILE, CALLER = DevNum(8, 16), 77, 4242
 
 def _permitted(root, *, held_back=False, flags=abi.UseFlag.EARLY, superblock=0, **counts):
     tables = DictTables()
-    tables.ledger.put(MEMBER.to_kernel(), abi.Ledger(**counts))
-    tables.uses.put(FILE, abi.Use(dev=MEMBER.to_kernel(), since_ns=5, flags=flags | abi.UseFlag.HELD_BACK * held_back))
+    tables.ledger.put(MEMBER.to_kernel(), abi.LedgerEntry(**counts))
+    tables.uses.put(
+        FILE, abi.UseEntry(dev=MEMBER.to_kernel(), since_ns=5, flags=flags | abi.UseFlag.HELD_BACK * held_back)
+    )
     tables.writers.put(MEMBER.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER, super=superblock))
-    return Uses(tables, DiskAccess(root=root)).permitted(MEMBER)
+    return UseCounts(tables, DiskAccess(root=root)).permitted_count(MEMBER)
 
 
 @pytest.mark.parametrize("writers", [0, 1])
@@ -48,12 +50,12 @@ def test_the_claim_of_another_filesystem_is_a_use_at_once(tmp_path):
     assert _permitted(tmp_path, uses=1, flags=0) == 1
 
 
-@pytest.mark.parametrize("writers", [[], [Writer(7, "dd")]], ids=["alone", "beside a writer"])
+@pytest.mark.parametrize("writers", [[], [WritingProcess(7, "dd")]], ids=["alone", "beside a writer"])
 def test_the_claim_ends_the_note_of_an_earlier_mount_but_not_of_a_writer(court, writers):
     """A slow look may have seen that mount. With its note, the new one would get no reservation."""
     node = court.node
-    node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"], writers=writers))
-    node.tables.uses.put(FILE, abi.Use(dev=SECOND.to_kernel(), since_ns=5, flags=abi.UseFlag.EARLY))
+    node.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv"], writers=writers))
+    node.tables.uses.put(FILE, abi.UseEntry(dev=SECOND.to_kernel(), since_ns=5, flags=abi.UseFlag.EARLY))
     node.tables.writers.put(SECOND.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER))
     court.judge(mount(op=abi.Op.SB_ALLOC, fstype=b"btrfs", syscall_nr=431))
     assert bool(node.devices.uses.noted(SECOND)) == bool(writers)

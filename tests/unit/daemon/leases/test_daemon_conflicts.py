@@ -13,10 +13,10 @@ from lab_node import ME, OTHER, SECOND, B, Node, run
 from lab_reconciling import Round
 from lab_volumes import X, Y, resource, volume
 
-from enforcer.cluster.view import NoCluster, Opinion, Stance, Use
+from enforcer.cluster.view import NoCluster, Opinion, OpinionKind, UseQuery
 from enforcer.daemon.leases import conflicts
 from enforcer.daemon.reporting import report
-from enforcer.keeper.watchdog_feeding import used
+from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.storage.usage.scan import Usage
@@ -36,10 +36,10 @@ class Wall:
     posts: int = 0
     silent: bool = False
 
-    async def post(self, mine: Sequence[DoubleUse]) -> None:
+    async def publish_conflicts(self, mine: Sequence[DoubleUse]) -> None:
         self.mine, self.posts = tuple(mine), self.posts + 1
 
-    async def read(self) -> tuple[DoubleUse, ...]:
+    async def read_conflicts(self) -> tuple[DoubleUse, ...]:
         if self.silent:
             raise StoreUnavailable("the lease store did not answer")
         return (*self.mine, *self.theirs)
@@ -48,8 +48,8 @@ class Wall:
 class Pacemaker(NoCluster):
     """It runs on node-2 what is in use here."""
 
-    async def opinion(self, use: Use) -> Opinion:
-        return Opinion(Stance.OBJECTS, "Pacemaker runs fs on node-2", holder="node-2")
+    async def opinion(self, use: UseQuery) -> Opinion:
+        return Opinion(OpinionKind.OBJECTS, "Pacemaker runs fs on node-2", holder="node-2")
 
 
 class Turn(Round):
@@ -75,23 +75,23 @@ def closing_during_each_look(node: Node, monkeypatch: pytest.MonkeyPatch, *, end
 
     def uses() -> dict:
         found, key = node.found(), SECOND.to_kernel()
-        node.tables.ledger[key] = abi.Ledger(opened=node.leases.uses.closed(SECOND) + 1)
+        node.tables.ledger[key] = abi.LedgerEntry(opened=node.leases.uses.close_count(SECOND) + 1)
         if ends:
             node.used.clear()
         return found
 
     node.used[SECOND] = MOUNTED
-    monkeypatch.setattr(node.disks, "uses", uses)
+    monkeypatch.setattr(node.disks, "scan_uses", uses)
 
 
 @pytest.mark.parametrize("elsewhere", [True, False])
-def test_a_use_that_ended_during_the_look_is_no_conflict_and_takes_no_lease(turn: Turn, monkeypatch, elsewhere) -> None:
+def test_a_use_that_ended_during_the_scan_is_no_conflict_and_takes_no_lease(turn: Turn, monkeypatch, elsewhere) -> None:
     if elsewhere:
         turn.node.store.hold(B)
     closing_during_each_look(turn.node, monkeypatch, ends=True)
     run(turn.go(3))
     assert turn.kinds == [] and turn.wall.posts == 0 and "acquire" not in turn.node.store.calls
-    assert not turn.node.devices.uses.used_uncounted([SECOND])
+    assert not turn.node.devices.uses.has_uncounted_use([SECOND])
 
 
 def test_files_that_are_closed_all_the_time_hide_no_real_use(turn: Turn, monkeypatch) -> None:
@@ -105,7 +105,7 @@ def test_a_use_that_cannot_be_read_again_is_a_conflict_once_a_later_scan_has_see
     turn.view = Pacemaker()
     turn.node.used[SECOND] = MOUNTED
     turn.start()
-    monkeypatch.setattr(turn.node.disks, "uses", lambda: dict(turn.node.used))
+    monkeypatch.setattr(turn.node.disks, "scan_uses", lambda: dict(turn.node.used))
     run(turn.go())
     assert B in turn.node.store.ours() and turn.kinds == []
     run(turn.go())
@@ -122,7 +122,7 @@ def test_a_use_of_what_another_holds_is_posted_and_shouted(turn: Turn, caplog: p
     assert "IN USE ON TWO NODES: wwn-b: sdb is mounted at /srv here, and leased to node-2" in loud.getMessage()
 
 
-def test_a_second_use_that_only_the_cluster_manager_knows_of_is_told(
+def test_a_second_use_that_only_the_cluster_manager_knows_of_is_reported(
     turn: Turn, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The store knows no holder of it, so there is nobody to tell through the board: here it is said all the same."""
@@ -142,7 +142,7 @@ def test_the_warning_of_a_use_without_a_lease_ends_with_that_use(turn: Turn) -> 
     turn.start()
     run(turn.go(3))
     turn.node.used.clear()
-    turn.uncounted.look_again()  # in the daemon, the release looks
+    turn.uncounted.request_scan()  # in the daemon, the release looks
     run(turn.go(3))
     assert turn.kinds == ["conflict", "conflict-over"] and turn.conflicts.warnings == []
 
@@ -165,7 +165,7 @@ def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn:
     run(turn.go(3))
     assert [(use.resource, use.holders) for use in turn.wall.mine] == [(resource("y"), ("node-2",))]
     turn.node.store.during = silence
-    monkeypatch.setattr(conflicts.StackNames, "says", lambda *_: "the same use, in other words")
+    monkeypatch.setattr(conflicts.StackNames, "describe_use", lambda *_: "the same use, in other words")
     run(turn.go(2))
     assert turn.wall.mine and "conflict-over" not in turn.kinds
 
@@ -179,10 +179,10 @@ def test_a_stack_is_reported_once_by_the_name_of_its_top(turn: Turn) -> None:
     assert {use.resource for use in turn.wall.mine} == {resource("x"), resource("y")}
     (note,) = (said for kind, said in turn.notices if kind == "conflict")
     assert note == "IN USE ON TWO NODES: wwn-b: vg/y is mounted at /srv here, and leased to node-2"
-    assert len(report.conflicts(turn.wall.mine)) == 1
+    assert len(report.describe_conflicts(turn.wall.mine)) == 1
 
 
-def test_the_holder_hears_of_it_and_shouts_too(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_holder_learns_of_it_and_raises_the_alarm_too(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:
     turn.node.store.hold(B, ME)
     turn.node.count(SECOND, uses=1)
     turn.wall.theirs = (NEIGHBOURS,)
@@ -209,10 +209,12 @@ def test_nothing_new_begins_on_the_holder(turn: Turn) -> None:
     run(scenario())
 
 
-def test_who_does_not_hold_it_does_not_shout_but_refuses(turn: Turn) -> None:
+def test_a_node_that_does_not_hold_it_raises_no_alarm_but_refuses(turn: Turn) -> None:
     turn.wall.theirs = (NEIGHBOURS,)
     run(turn.go(2))
-    assert turn.kinds == [] and "in use on two nodes" in turn.node.devices.table.double(turn.node.there[SECOND])
+    assert turn.kinds == [] and "in use on two nodes" in turn.node.devices.table.double_use_reason(
+        turn.node.there[SECOND]
+    )
 
 
 @pytest.mark.parametrize("counted", [False, True])
@@ -229,7 +231,7 @@ def test_it_is_over_when_the_use_ends(turn: Turn, counted: bool) -> None:
         detail = f"sdb is {'in use' if counted else 'mounted at /srv'} here, and leased to node-2"
         assert turn.facts["conflict"] == turn.facts["conflict-over"] == {"resource": str(B), "detail": detail}
         assert turn.conflicts.warnings == []
-        assert turn.node.devices.table.double(turn.node.there[SECOND]) == ""
+        assert turn.node.devices.table.double_use_reason(turn.node.there[SECOND]) == ""
 
     run(scenario())
 
@@ -264,7 +266,7 @@ def test_an_acquire_without_an_answer_ends_no_conflict(turn: Turn) -> None:
     run(scenario())
 
 
-def test_what_an_earlier_daemon_posted_is_taken_back(turn: Turn) -> None:
+def test_what_an_earlier_daemon_published_is_withdrawn(turn: Turn) -> None:
     turn.wall.mine = (DoubleUse("node-1", "boot-1", B, "sdb is in use", ("node-2",)),)
     run(turn.go())
     assert not turn.wall.mine and turn.kinds == []
@@ -275,4 +277,4 @@ def test_the_keeper_still_counts_the_older_use_of_a_holder_in_a_conflict(turn: T
     run(turn.go(2))
     turn.wall.theirs = (NEIGHBOURS,)
     run(turn.go())
-    assert turn.node.state(SECOND) is GuardState.FREE and used(turn.node.tables)
+    assert turn.node.state(SECOND) is GuardState.FREE and has_guarded_use(turn.node.tables)

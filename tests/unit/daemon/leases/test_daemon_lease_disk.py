@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from lab_daemon import Lab
 
-from enforcer.daemon.assembly import put_together
-from enforcer.settings import Store, StoreKind
-from enforcer.storage.unwatched_disk import RULE, set_to
+from enforcer.daemon.assembly import assemble
+from enforcer.settings import StoreKind, StoreSettings
+from enforcer.storage.unwatched_disk import RULE, update_rule
 
 LINK = "disk/by-id/wwn-0x6001405aaaa0000000000000000000001"
 
@@ -31,10 +31,10 @@ def test_a_daemon_on_sanlock_writes_the_rule_although_its_disk_has_not_come_yet(
     async def start() -> None:
         lab = Lab(root.parent)
         how = lab.how()
-        store = Store(StoreKind.SANLOCK, device=f"/dev/{LINK}", host_id=1)
+        store = StoreSettings(StoreKind.SANLOCK, device=f"/dev/{LINK}", host_id=1)
         async with AsyncExitStack() as stack:
             how = replace(how, settings=replace(how.settings, store=store))
-            await put_together(how, lab.gate.in_force(), lab.tasks, stack)
+            await assemble(how, lab.gate.in_force(), lab.tasks, stack)
 
     asyncio.run(start())
     assert f'SYMLINK=="{LINK}", ENV{{ENFORCER_LEASE_DISK}}="1", OPTIONS:="nowatch"\n' in (root / RULE).read_text()
@@ -44,16 +44,16 @@ def test_a_daemon_on_sanlock_writes_the_rule_although_its_disk_has_not_come_yet(
 def test_udev_gets_an_earlier_disk_back(root: Path, device: str) -> None:
     ran: list[Sequence[str]] = []
     for _ in range(2):
-        set_to("/dev/sdc", root, ran.append)
+        update_rule("/dev/sdc", root, ran.append)
     assert not ran
-    set_to(device, root, ran.append)
+    update_rule(device, root, ran.append)
     assert [command[1] for command in ran] == ["control", "trigger"]
     assert ["sdc" in each.read_text() for each in (root / RULE).parent.iterdir()] == ([False] if device else [])
 
 
 def test_a_name_cannot_end_the_value_or_match_other_disks(root: Path) -> None:
     name = 'disk/by-id/a\\x20"*|[b]\n'
-    set_to(f"/dev/{name}", root)
+    update_rule(f"/dev/{name}", root)
     patterns = [line.split('"')[3] for line in (root / RULE).read_text().splitlines()[1:]]
     assert patterns == 2 * ["disk/by-id/a?x20????b??"] and fnmatch(name, patterns[0])
 
@@ -62,8 +62,8 @@ def test_a_node_starts_without_udev_or_with_a_silent_one(root: Path, tmp_path: P
     def fail(command: Sequence[str]) -> None:
         raise subprocess.TimeoutExpired(command, 1)
 
-    set_to("/dev/sdc", tmp_path, fail)
+    update_rule("/dev/sdc", tmp_path, fail)
     assert not (tmp_path / "run").exists()
-    set_to("/dev/sdc", root, fail)
-    set_to("", root, fail)
+    update_rule("/dev/sdc", root, fail)
+    update_rule("", root, fail)
     assert not (root / RULE).exists()

@@ -13,7 +13,7 @@ from lab_reserving import story
 
 from enforcer.model.deadlines import ROUND_S
 from enforcer.policy.rules import RuleMode
-from enforcer.storage.usage.scan import Usage, Writer
+from enforcer.storage.usage.scan import Usage, WritingProcess
 
 HALF_A_MINUTE = int(30 / ROUND_S)
 
@@ -77,17 +77,17 @@ async def test_it_is_a_conflict_if_another_node_has_the_lease(node, turn):
 async def test_a_quiet_writer_gets_the_lease_back_that_went_too_early(node, turn):
     await turn.begin()
     await node.hold(node.there[SECOND])
-    node.used[SECOND] = Usage(writers=[Writer(7, "database")])
+    node.used[SECOND] = Usage(writers=[WritingProcess(7, "database")])
     assert await turn.leased_later() == set()
     await turn.writes()
     assert await turn.leased_later() == {B}
 
 
 @story
-async def test_a_writer_on_a_path_of_a_map_is_looked_for(node, turn):
+async def test_a_writer_on_a_path_of_a_map_is_searched_for(node, turn):
     multipath(node)
     await turn.begin()
-    node.used[PATH2] = Usage(writers=[Writer(7, "database")])
+    node.used[PATH2] = Usage(writers=[WritingProcess(7, "database")])
     await turn.writes(PATH2)
     assert await turn.leased_later() == {B}
 
@@ -135,7 +135,7 @@ async def test_the_late_write_back_of_a_conflict_that_is_over_does_not_make_a_re
 
 
 @story
-async def test_an_idle_node_opens_no_disk_and_looks_at_no_process(node, turn):
+async def test_an_idle_node_opens_no_disk_and_scans_no_process(node, turn):
     node.openers[SECOND] = 1
     await turn.begin()
     await turn.writes()

@@ -12,7 +12,7 @@ import pytest
 from lab_node import A1, DISK, ME, PART, PART2, SECOND, B, Node, run
 
 from enforcer.kernel.abi import GuardState
-from enforcer.model.lease import Denied, Guarantee, Lease, Standing
+from enforcer.model.lease import Denied, Guarantee, Lease, LeaseStatus
 from enforcer.storage.usage.scan import Usage
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.disks import Does
@@ -25,7 +25,7 @@ def test_a_release_without_an_answer_stays_closing(node: Node) -> None:
         await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.CLOSING
         node.store.hold(B)  # another node's by now
-        assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
+        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
         assert node.store.calls == ["acquire", "release", "acquire"]
         assert node.state(SECOND) in (GuardState.CLOSING, GuardState.ELSEWHERE)
 
@@ -53,9 +53,9 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
         return answers.pop()
 
     async def scenario() -> None:
-        monkeypatch.setattr(node.leases._ledger.reservations, "take", take)
-        monkeypatch.setattr(node.leases._ledger.reservations, "writes", lambda _: True)
-        monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
+        monkeypatch.setattr(node.leases._ledger.reservations, "join", take)
+        monkeypatch.setattr(node.leases._ledger.reservations, "is_writer", lambda _: True)
+        monkeypatch.setattr(node.leases._ledger.reservations, "leave", give_up)
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         token = (await node.hold(node.there[SECOND])).token
         await node.leases.releases.release_unused()
@@ -66,7 +66,7 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
             assert node.state(SECOND) is not GuardState.LIVE
         assert (await node.take(node.there[SECOND])).token == token and node.state(SECOND) is GuardState.LIVE
 
-    denied = Denied(Standing.UNKNOWN, "no answer")
+    denied = Denied(LeaseStatus.UNKNOWN, "no answer")
     answers = [None, denied, denied, None]
     run(scenario())
 
@@ -75,7 +75,7 @@ def test_a_lease_that_promises_a_reservation_is_not_usable_without_one(node: Nod
     async def scenario() -> None:
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         assert "its reservation" in (await node.refused(node.there[SECOND])).reason
-        node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv"]))
         node.leases.mark_uncounted(node.devices.known[SECOND].device)
         assert node.state(SECOND) is GuardState.FREE
 
@@ -106,7 +106,7 @@ def test_a_release_that_is_cut_short_stays_closing(node: Node) -> None:
 
 
 @pytest.mark.parametrize("answer", [errno.EBUSY, errno.EIO], ids=["claimed", "cannot tell"])
-def test_doubt_does_not_lead_back_to_live_once_the_store_was_told(node: Node, answer: int) -> None:
+def test_an_uncertain_lease_does_not_return_to_live_once_its_release_was_sent(node: Node, answer: int) -> None:
     """udev has it open for a moment while the release is tried again: it may be another node's all the same."""
 
     async def scenario() -> None:
@@ -117,7 +117,7 @@ def test_doubt_does_not_lead_back_to_live_once_the_store_was_told(node: Node, an
         node.disks.fail(Does.CLAIM, SECOND, answer)
         await node.leases.releases.release_unused()
         assert node.state(SECOND) is not GuardState.LIVE
-        assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
+        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
 
     run(scenario())
 
@@ -148,10 +148,10 @@ def test_a_lease_that_the_store_does_not_know_does_not_come_alive(node: Node) ->
     run(scenario())
 
 
-def test_a_late_grant_is_picked_up_and_given_back(node: Node) -> None:
+def test_a_late_grant_is_picked_up_and_released(node: Node) -> None:
     async def scenario() -> None:
         node.store.loses["acquire"] = 1
-        assert (await node.refused(node.there[SECOND])).standing is Standing.UNKNOWN
+        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.UNKNOWN
         assert node.held() == {} and node.store.ours()
         await node.leases.comparison.refresh()
         assert set(node.held()) == {B}
@@ -215,7 +215,7 @@ def test_a_read_that_fails_changes_nothing(node: Node) -> None:
     run(scenario())
 
 
-def test_a_store_that_gives_a_lower_token_than_before_is_not_believed(node: Node) -> None:
+def test_a_store_that_gives_a_lower_token_than_before_is_not_trusted(node: Node) -> None:
     """It was restored from a copy, or made anew: what it granted since then it does not know any more."""
 
     async def scenario() -> None:
@@ -223,7 +223,7 @@ def test_a_store_that_gives_a_lower_token_than_before_is_not_believed(node: Node
         await node.leases.releases.release_unused()
         node.store.token = 50
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is Standing.UNKNOWN and "a higher one" in denied.reason and first.token > 51
+        assert denied.standing is LeaseStatus.UNKNOWN and "a higher one" in denied.reason and first.token > 51
         assert node.store.ours() and node.state(SECOND) is not GuardState.LIVE
         await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.FREE

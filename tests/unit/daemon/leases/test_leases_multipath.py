@@ -10,11 +10,11 @@ import pytest
 from lab_node import DISK, MAP, ME, PATH2, SECOND, B, Node, disk, multipath, run
 from lab_waiting import LONG_S
 
-from enforcer.daemon.requests.carriers import Carriers, Carries
+from enforcer.daemon.requests.carriers import CarrierCheck, CarrierStatus
 from enforcer.kernel.abi import GuardState, Reader
-from enforcer.kernel.tables import Present
+from enforcer.kernel.tables import EmptyValue
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.kept import Cause
+from enforcer.model.kept import KeptCause
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.storage.usage.scan import Usage
 from tools.rig.disks import Does
@@ -32,7 +32,7 @@ def test_a_map_in_use_that_loses_its_paths_keeps_the_lease(node: Node, problem: 
         multipath(node)
         await node.take(node.there[MAP])
         node.count(MAP, uses=1)
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         for gone in (SECOND, PATH2):
             del node.there[gone]
             node.devices.classifier.forget(gone)
@@ -47,8 +47,8 @@ def test_a_map_that_was_in_use_before_keeps_the_lease_without_its_paths(node: No
     async def scenario() -> None:
         multipath(node)
         node.used[MAP] = Usage(mounted_at=["/srv"])
-        node.devices.classifier.note_use(MAP, Usage(mounted_at=["/srv"]))
-        assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
+        node.devices.classifier.record_use(MAP, Usage(mounted_at=["/srv"]))
+        assert await node.leases.acquire_for_existing_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
         for gone in (SECOND, PATH2):
             del node.there[gone]
             node.devices.classifier.forget(gone)
@@ -64,13 +64,13 @@ def test_a_map_that_was_in_use_before_keeps_the_lease_without_its_paths(node: No
     run(scenario())
 
 
-def test_what_was_mounted_on_a_map_before_enforcement_is_given_back(node: Node) -> None:
+def test_what_was_mounted_on_a_map_before_enforcement_is_released(node: Node) -> None:
     async def scenario() -> None:
         multipath(node)
         node.carriers = {SECOND, PATH2}
         node.used = {SECOND: HELD, PATH2: HELD, MAP: Usage(mounted_at=["/srv"])}
         in_use = replace(node.there[MAP], in_use="mounted at /srv")
-        assert await node.leases.take_in_use(in_use, budget_s=LONG_S) is None
+        assert await node.leases.acquire_for_existing_use(in_use, budget_s=LONG_S) is None
         await node.leases.releases.release_unused()
         assert node.store.ours()
         del node.used[MAP]
@@ -93,7 +93,7 @@ def test_a_map_that_lost_its_paths_before_a_restart_keeps_what_was_held(node: No
         node.there[MAP] = Device(MAP, str(MAP), (), (), problem="a path could not be read")
         node.count(MAP, uses=1)
         node.build()
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         await node.leases.releases.release_unused()
         assert node.store.ours()
         node.count(MAP, uses=0)
@@ -126,15 +126,15 @@ def test_a_use_above_a_map_of_an_unknown_lun_keeps_only_what_was_held_before(nod
         await node.hold(with_piece(node))
         node.count(PIECE, uses=1)
         restarted_without_paths(node)
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         await node.hold(node.there[DISK])
         await node.leases.releases.release_unused()
         assert list(node.store.ours()) == [B1]
-        ((lease, kept),) = node.leases.kept.here()
-        assert (lease.resource, kept.cause) == (B1, Cause.UNKNOWN_LUN) and "dm-10" in kept.why
+        ((lease, kept),) = node.leases.kept.local()
+        assert (lease.resource, kept.cause) == (B1, KeptCause.UNKNOWN_LUN) and "dm-10" in kept.why
         node.count(PIECE, uses=0)
         await node.leases.releases.release_unused()
-        assert not node.store.ours() and not node.leases.kept.here()
+        assert not node.store.ours() and not node.leases.kept.local()
 
     run(scenario())
 
@@ -146,9 +146,9 @@ def test_a_path_that_is_down_keeps_the_lease_only_for_its_dirty_pages(node, dirt
         await node.hold(node.there[MAP])
         node.disks.fail(Does.DROP, PATH2, errno.ENXIO)
         if dirty:
-            node.tables.unwritten.put(PATH2.to_kernel(), Present())
+            node.tables.unwritten.put(PATH2.to_kernel(), EmptyValue())
         await node.leases.releases.release_unused()
-        assert [kept.cause for _, kept in node.leases.kept.here()] == [Cause.UNWRITTEN] * dirty
+        assert [kept.cause for _, kept in node.leases.kept.local()] == [KeptCause.UNWRITTEN] * dirty
         assert bool(node.store.ours()) is dirty
         node.disks.first.clear()
         await node.leases.releases.release_unused()
@@ -162,7 +162,7 @@ def test_a_release_that_the_store_does_not_answer_is_shown_as_the_reason(node):
         await node.hold(node.there[DISK])
         node.store.out_of_reach = True
         await node.leases.releases.release_unused()
-        assert [kept.cause for _, kept in node.leases.kept.here()] == [Cause.STORE]
+        assert [kept.cause for _, kept in node.leases.kept.local()] == [KeptCause.STORE]
 
     run(scenario())
 
@@ -173,20 +173,25 @@ def test_a_disk_that_is_gone_is_forgotten_at_its_last_close(node):
     node.devices.classifier.forget(SECOND)
     assert SECOND in node.devices.known
     node.count(SECOND, uses=0)
-    node.leases.use_ended(SECOND)
+    node.leases.on_use_ended(SECOND)
     assert SECOND not in node.devices.known
 
 
 async def carries(node, path):
     table = DmTable("mpatha", "mpath-x", MAP, (DmTarget(0, 2048, "multipath", b""),))
     mapped = node.devices.known[MAP].device
-    return await Carriers(node.devices, node.leases, node.disks).judge(table, mapped, [node.there[path]])
+    return await CarrierCheck(node.devices, node.leases, node.disks).judge(table, mapped, [node.there[path]])
 
 
 @pytest.mark.parametrize("used", [MAP, PIECE], ids=["the map", "a partition on it"])
 @pytest.mark.parametrize(
     ("use", "answer"),
-    [("none", Carries.YES), ("leased", Carries.YES), ("counted", Carries.UNDER_LEASE), ("found", Carries.UNDER_LEASE)],
+    [
+        ("none", CarrierStatus.YES),
+        ("leased", CarrierStatus.YES),
+        ("counted", CarrierStatus.UNDER_LEASE),
+        ("found", CarrierStatus.UNDER_LEASE),
+    ],
 )
 def test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none(node, used, use, answer):
     async def scenario():
@@ -194,7 +199,7 @@ def test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none(node, used, use
         if use == "leased":
             await node.take(node.there[used])
         if use == "found":
-            node.devices.classifier.note_use(used, Usage(mounted_at=["/srv"]))
+            node.devices.classifier.record_use(used, Usage(mounted_at=["/srv"]))
         node.count(used, uses=int(use in ("leased", "counted")))
         assert await carries(node, PATH2) is answer
 
@@ -205,18 +210,23 @@ def test_the_map_of_a_reader_without_a_lease_gets_paths_to_its_own_lun(node):
     multipath(node)
     node.tables.readers.put(MAP.to_kernel(), Reader())
     node.count(MAP, uses=1)
-    assert run(carries(node, PATH2)) is Carries.YES
-    assert run(carries(node, DISK)) is Carries.NO
+    assert run(carries(node, PATH2)) is CarrierStatus.YES
+    assert run(carries(node, DISK)) is CarrierStatus.NO
 
 
 def test_a_map_gets_no_path_to_another_lun(node):
     multipath(node)
-    assert run(carries(node, DISK)) is Carries.NO
+    assert run(carries(node, DISK)) is CarrierStatus.NO
 
 
 @pytest.mark.parametrize(
     ("uses", "held", "answer"),
-    [(0, "", Carries.YES), (1, "p1", Carries.YES), (1, "p2", Carries.UNDER_LEASE), (1, "", Carries.UNDER_LEASE)],
+    [
+        (0, "", CarrierStatus.YES),
+        (1, "p1", CarrierStatus.YES),
+        (1, "p2", CarrierStatus.UNDER_LEASE),
+        (1, "", CarrierStatus.UNDER_LEASE),
+    ],
 )
 def test_a_map_of_an_unknown_lun_gets_a_path_under_the_lease_of_the_daemon_before(node, uses, held, answer):
     async def scenario():
@@ -225,7 +235,7 @@ def test_a_map_of_an_unknown_lun_gets_a_path_under_the_lease_of_the_daemon_befor
             node.store.hold(ResourceId(B.lun, (held,)), ME)
         node.count(PIECE, uses=uses)
         restarted_without_paths(node)
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         node.add(disk(PATH2, "sdc", B))
         assert await carries(node, PATH2) is answer
 
@@ -237,10 +247,10 @@ def test_a_lease_under_which_a_map_of_an_unknown_lun_takes_paths_stays_while_tha
         with_piece(node)
         node.count(PIECE, uses=1)
         restarted_without_paths(node)
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         granted = await node.take(node.add(disk(PATH2, "sdc", B)))
         node.leases.keep_for_lost(granted.leases)
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         await node.leases.releases.release_unused()
         assert list(node.store.ours()) == [B]
         node.count(PIECE, uses=0)

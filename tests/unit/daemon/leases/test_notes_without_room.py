@@ -12,7 +12,7 @@ from lab_waiting import wait_for
 
 from enforcer.daemon.leases.release import kept_leases
 from enforcer.daemon.reporting.earlier_runs import EventNumbers, used_numbers
-from enforcer.daemon.reservations.comparison import Comparison, _Writer
+from enforcer.daemon.reservations.comparison import KeyComparison, _RosterWriter
 from enforcer.linux.files import late_writes
 from enforcer.model.disks.resource import DevNum
 
@@ -20,7 +20,7 @@ from enforcer.model.disks.resource import DevNum
 @pytest.fixture
 def run_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Writes fail until the test creates it."""
-    monkeypatch.setattr(late_writes, "AGAIN_S", 0.01)
+    monkeypatch.setattr(late_writes, "RETRY_S", 0.01)
     return tmp_path / "run"
 
 
@@ -33,22 +33,22 @@ def test_the_event_numbers(run_dir: Path) -> None:
 
 def test_the_leases_that_the_host_has_had_mounted(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def start() -> kept_leases.LeftoverMounts:
-        devices = Mock(entries=Mock(counted_for=lambda _: [DevNum(8, 16)]))
+        devices = Mock(entries=Mock(devices_keeping=lambda _: [DevNum(8, 16)]))
         return kept_leases.LeftoverMounts(Mock(), devices, Mock(), Mock(), run_dir / "mounted-on-host")
 
     monkeypatch.setattr(kept_leases, "mount_points", lambda *_: {DevNum(8, 16): ["/srv"]})
     mounts = start()
-    asyncio.run(mounts._compare({"41:wwn-a": Mock()}))
+    asyncio.run(mounts._compare_with_host({"41:wwn-a": Mock()}))
     run_dir.mkdir()
-    wait_for(lambda: start()._had == {"41:wwn-a"})
+    wait_for(lambda: start()._host_mounted == {"41:wwn-a"})
 
 
 def test_the_keys_that_were_seen(run_dir: Path) -> None:
-    def start() -> Comparison:
-        return Comparison(Mock(me=Mock(boot_id="boot")), Mock(), Mock(), Mock(place=run_dir), Mock(), Mock())
+    def start() -> KeyComparison:
+        return KeyComparison(Mock(me=Mock(boot_id="boot")), Mock(), Mock(), Mock(directory=run_dir), Mock(), Mock())
 
-    comparison, writer = start(), _Writer("wwn-a", "node-2", "boot-of-node-2", 7)
+    comparison, writer = start(), _RosterWriter("wwn-a", "node-2", "boot-of-node-2", 7)
     comparison._seen.add(writer)
-    comparison._note_seen()
+    comparison._save_seen()
     run_dir.mkdir()
     wait_for(lambda: start()._seen == {writer})

@@ -15,19 +15,19 @@ import pytest
 from lab_node import A1, A2, BOTH, DISK, ME, PART, PART2, SECOND, A, B, Node, disk, make_node, multipath, run
 from lab_waiting import pass_s, until
 
-from enforcer.daemon.devices.guard.grips import Hold
-from enforcer.daemon.leases.holdings import Held
-from enforcer.daemon.leases.ledger import Unpromised
+from enforcer.daemon.devices.guard.grips import GuardLeaseState
+from enforcer.daemon.leases.holdings import OwnLease
+from enforcer.daemon.leases.ledger import PromiseNotWrittenError
 from enforcer.daemon.leases.promises import Promises
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId
-from enforcer.model.guarantee import Tiers
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Guarantee, Lease
-from enforcer.model.lifecycle import Phase, State
+from enforcer.model.lifecycle import LeaseState, Phase
 from enforcer.node import files
-from enforcer.node.files import Beat, read_promises, read_resets
+from enforcer.node.files import RevokerHeartbeat, read_promises, read_resets
 from enforcer.node.identity import write_session
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.clock import boot_ns
@@ -45,9 +45,9 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 @pytest.fixture
 def promises(node: Node, tmp_path: Path) -> Promises:
     """Of a node whose keeper leaves time for a cut, and whose revoker is at work."""
-    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers(cut_s=3.0))
-    files.write_beat(tmp_path, Beat(boot_ns(), 1))
-    return lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=FencingTiers(cut_s=3.0))
+    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1))
+    return lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs)
 
 
 def scsi(root: Path, name: str, subsystem: str = "scsi") -> None:
@@ -62,9 +62,9 @@ def leased(resource: ResourceId, guarantee: Guarantee = Guarantee.CUT) -> Lease:
     return Lease(resource, Mode.EX, ME, 7, "", guarantee)
 
 
-def held(*leases: Lease, closing: Collection[ResourceId] = ()) -> dict[ResourceId, Held]:
+def held(*leases: Lease, closing: Collection[ResourceId] = ()) -> dict[ResourceId, OwnLease]:
     phases = {True: Phase.CLOSING, False: Phase.LIVE}
-    return {each.resource: Held(each, State(phases[each.resource in closing], each.token)) for each in leases}
+    return {each.resource: OwnLease(each, LeaseState(phases[each.resource in closing], each.token)) for each in leases}
 
 
 def told(run_dir: Path) -> dict[str, tuple[str, ...]]:
@@ -74,23 +74,23 @@ def told(run_dir: Path) -> dict[str, tuple[str, ...]]:
 def test_a_device_that_went_before_its_lease_is_not_promised_any_more(
     node: Node, promises: Promises, tmp_path: Path
 ) -> None:
-    promises.tell(held(leased(A1), leased(A2)), [A1, A2])
+    promises.publish(held(leased(A1), leased(A2)), [A1, A2])
     node.devices.catalogue.drop(PART)
-    promises.tell(held(leased(A2)), [A1])
+    promises.publish(held(leased(A2)), [A1])
     assert [promise.dev for promise in read_promises(tmp_path)] == [str(PART2)]
 
 
-def test_the_disks_below_are_told_whatever_lies_on_them(node: Node, promises: Promises, tmp_path: Path) -> None:
+def test_the_disks_below_are_listed_whatever_lies_on_them(node: Node, promises: Promises, tmp_path: Path) -> None:
     node.add(BOTH)
-    promises.tell(held(leased(A1)))
+    promises.publish(held(leased(A1)))
     assert told(tmp_path) == {"sda1": ("sda",), "dm-0": ("sda",)}, "not its neighbour, and not the volume's other disk"
-    promises.tell(held(leased(A1), leased(B)))
+    promises.publish(held(leased(A1), leased(B)))
     assert told(tmp_path) == {"sda1": ("sda",), "sdb": ("sdb",), "dm-0": ("sda", "sdb")}
-    promises.tell(held(leased(A1, Guarantee.NONE), leased(B, Guarantee.WATCHDOG)))
+    promises.publish(held(leased(A1, Guarantee.NONE), leased(B, Guarantee.WATCHDOG)))
     assert told(tmp_path) == {}
 
 
-def test_devices_that_come_and_go_under_a_lease_are_told_and_a_new_map_costs_one_promise(
+def test_devices_that_come_and_go_under_a_lease_are_listed_and_a_new_map_costs_one_promise(
     node: Node, promises: Promises, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     texts = Mock(wraps=files.promise_text)
@@ -105,7 +105,7 @@ def test_devices_that_come_and_go_under_a_lease_are_told_and_a_new_map_costs_one
 
     async def scenario() -> None:
         pass_s(0)
-        promises.tell(held(leased(A1)))
+        promises.publish(held(leased(A1)))
         running = asyncio.create_task(promises.run())
         await a_round()
         node.add(BOTH)
@@ -121,18 +121,18 @@ def test_devices_that_come_and_go_under_a_lease_are_told_and_a_new_map_costs_one
     run(scenario())
 
 
-def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
+def test_what_may_be_in_use_under_the_promise_of_a_reset_is_listed_too(
     node: Node, promises: Promises, tmp_path: Path
 ) -> None:
     both = [leased(A1, Guarantee.WATCHDOG), leased(B, Guarantee.WATCHDOG), leased(A2)]
-    promises.tell(held(*both))
+    promises.publish(held(*both))
     assert read_resets(tmp_path) == (str(A1), str(B))
-    store = StoreState()
+    store = StoreHealth()
     again = lab_promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
-    again.tell(held())
+    again.publish(held())
     assert read_resets(tmp_path) == (str(A1), str(B)), "what an earlier daemon has told stands until the store has said"
     store.adopted = True
-    again.tell(held(*both, closing=[A1]))
+    again.publish(held(*both, closing=[A1]))
     assert read_resets(tmp_path) == (str(B),), "nothing uncounted is left of what is being given back"
     files.write(tmp_path / files.PROMISED, [])
     with pytest.raises(ValueError, match="is damaged"):
@@ -140,10 +140,10 @@ def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
 
 
 @pytest.mark.parametrize("again", ["by the next lease", "by itself"])
-def test_a_reset_that_could_not_be_told_is_told_as_soon_as_it_can_be(node: Node, tmp_path: Path, again: str) -> None:
+def test_a_reset_that_could_not_be_listed_is_listed_once_it_can_be(node: Node, tmp_path: Path, again: str) -> None:
     """Else the keeper would take the node for one that writes nothing, and let others have the disk."""
     run_dir, mine = tmp_path / "run", held(leased(A1, Guarantee.WATCHDOG))
-    promises = lab_promises(node.devices.catalogue, run_dir, store=StoreState(adopted=True), root=node.sysfs)
+    promises = lab_promises(node.devices.catalogue, run_dir, store=StoreHealth(adopted=True), root=node.sysfs)
 
     async def scenario() -> None:
         run_dir.mkdir()
@@ -154,42 +154,42 @@ def test_a_reset_that_could_not_be_told_is_told_as_soon_as_it_can_be(node: Node,
         await until((run_dir / files.PROMISED).exists)
         run_dir.rename(tmp_path / "away")
         with pytest.raises(OSError):
-            promises.tell(mine, [A1])
+            promises.publish(mine, [A1])
         (tmp_path / "away").rename(run_dir)
         if again == "by itself":
             pass_s(1)
             await until(lambda: read_resets(run_dir))
         else:
-            promises.tell(mine, [A1])
+            promises.publish(mine, [A1])
         assert read_resets(run_dir) == (str(A1),)
         running.cancel()
 
     run(scenario())
 
 
-def test_who_should_make_the_cut_and_stays_away_is_told_of(
+def test_a_revoker_that_should_make_the_cut_and_stays_away_is_reported(
     promises: Promises, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    promises.tell(held(leased(A1)))
+    promises.publish(held(leased(A1)))
     for _ in range(2):
-        promises._warn()
+        promises._warn_if_no_revoker()
     assert not caplog.records
-    files.write_beat(tmp_path, Beat(boot_ns() - 2 * files.DEAD_NS, 1))
+    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - 2 * files.DEAD_NS, 1))
     for _ in range(2):
-        promises._warn()
+        promises._warn_if_no_revoker()
     (record,) = caplog.records
     assert record.levelname == "CRITICAL" and "no sign of life" in record.getMessage()
 
 
-def test_a_lease_tells_what_is_closing(node: Node) -> None:
+def test_a_lease_shows_what_is_closing(node: Node) -> None:
     told: list[tuple[set[ResourceId], set[ResourceId]]] = []
 
     async def scenario() -> None:
-        def tell(held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
+        def tell(held: Mapping[ResourceId, OwnLease], changed: Collection[ResourceId]) -> None:
             assert set(changed) <= {B}
-            told.append((set(held), {r for r, each in held.items() if each.hold is Hold.CLOSING}))
+            told.append((set(held), {r for r, each in held.items() if each.hold is GuardLeaseState.CLOSING}))
 
-        node.leases._ledger.tell = tell
+        node.leases._ledger.listener = tell
         await node.hold(node.there[SECOND])
         await node.leases.releases.release_unused()
 
@@ -199,26 +199,26 @@ def test_a_lease_tells_what_is_closing(node: Node) -> None:
 
 def test_a_daemon_that_starts_forgets_no_promise(node: Node, promises: Promises, tmp_path: Path) -> None:
     """Its first word, before it has read the store, must not be that nothing is promised."""
-    promises.tell(held(leased(A1)))
-    store = StoreState()
+    promises.publish(held(leased(A1)))
+    store = StoreHealth()
     again = lab_promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
-    again.tell(held())
+    again.publish(held())
     assert told(tmp_path) == {"sda1": ("sda",)}
-    again.tell(held(leased(B)))
+    again.publish(held(leased(B)))
     assert told(tmp_path) == {"sda1": ("sda",), "sdb": ("sdb",)}
     store.adopted = True
-    again.tell(held(leased(B)))
+    again.publish(held(leased(B)))
     assert told(tmp_path) == {"sdb": ("sdb",)}
 
 
-def test_a_path_that_comes_later_is_told_too(node: Node, promises: Promises, tmp_path: Path) -> None:
-    promises.tell(held(leased(B)))
+def test_a_path_that_comes_later_is_listed_too(node: Node, promises: Promises, tmp_path: Path) -> None:
+    promises.publish(held(leased(B)))
     node.add(disk(DevNum(8, 32), "sdc", B))
-    promises.tell(held(leased(B)))
+    promises.publish(held(leased(B)))
     assert told(tmp_path) == {"sdb": ("sdb", "sdc"), "sdc": ("sdb", "sdc")}
 
 
-def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises, tmp_path: Path) -> None:
+def test_the_revoker_is_notified_before_the_guard_is(node: Node, promises: Promises, tmp_path: Path) -> None:
     async def acquire(claims, facts, *, budget_s: float) -> object:
         outcome = await type(node.store).acquire(node.store, claims, facts, budget_s=budget_s)
         leases = tuple(replace(lease, guarantee=Guarantee.CUT) for lease in outcome.leases)
@@ -226,12 +226,12 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
 
     states: list[GuardState] = []
 
-    def tell(held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
+    def tell(held: Mapping[ResourceId, OwnLease], changed: Collection[ResourceId]) -> None:
         states.append(node.state(SECOND))
-        promises.tell(held, changed)
+        promises.publish(held, changed)
 
     node.store.acquire = acquire
-    node.leases._ledger.tell = tell
+    node.leases._ledger.listener = tell
     run(node.take(node.there[SECOND]))
     assert states[:1] == [GuardState.FREE] and node.state(SECOND) is GuardState.LIVE
     assert told(tmp_path) == {"sdb": ("sdb",)}
@@ -239,7 +239,7 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
     def cannot(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    node.leases._ledger.tell = cannot
+    node.leases._ledger.listener = cannot
     with pytest.raises(OSError):
         run(node.take(node.there[DISK]))
     assert node.state(DISK) is not GuardState.LIVE, "who cannot be told keeps the guard closed"
@@ -287,7 +287,7 @@ def test_no_cut_is_promised_of_what_cannot_be_cut(
 
 
 def test_swap_under_a_lease_is_cut_and_the_systems_own_is_not(node: Node, promises: Promises) -> None:
-    promises.tell(held(leased(A1)))
+    promises.publish(held(leased(A1)))
     node.add(disk(PART, "sda1", A1, below=(DISK,), system="holds active swap"))
     node.add(disk(DISK, "sda", A, system="holds active swap"))
     assert promises.guarantee(frozenset({ResourceId("wwn-a", ("p2",))})) is Guarantee.CUT
@@ -295,11 +295,11 @@ def test_swap_under_a_lease_is_cut_and_the_systems_own_is_not(node: Node, promis
     assert "swap" in promises.offer(frozenset({A1})).reason, "the neighbour's swap is nobody's lease"
 
 
-def test_a_map_is_promised_and_told_with_its_paths(node: Node, promises: Promises, tmp_path: Path) -> None:
-    files.write_beat(tmp_path, Beat(boot_ns(), 1, removes=True))
+def test_a_map_is_promised_and_listed_with_its_paths(node: Node, promises: Promises, tmp_path: Path) -> None:
+    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=True))
     multipath(node)
     assert promises.guarantee(frozenset({B})) is Guarantee.CUT
-    promises.tell(held(leased(B)))
+    promises.publish(held(leased(B)))
     assert told(tmp_path)["dm-9"] == ("sdb", "sdc", "dm-9")
 
 
@@ -321,7 +321,7 @@ def test_a_deleted_disk_that_is_still_open_costs_no_promise(node: Node, promises
 def test_a_namespace_is_promised_only_if_nobody_else_needs_its_controllers(
     node: Node, promises: Promises, tmp_path: Path, what: str, word: str
 ) -> None:
-    files.write_beat(tmp_path, Beat(boot_ns(), 1, removes=what != "an older revoker"))
+    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=what != "an older revoker"))
     subsystem, mine = node.sysfs / "sys/devices/subsys0", ResourceId("wwn-n1")
     (subsystem / "nvme0").mkdir(parents=True)
     if what != "pcie":
@@ -345,11 +345,11 @@ def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
 ) -> None:
     lun = frozenset({A1})
     assert promises.guarantee(lun) is Guarantee.CUT
-    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers())
+    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=FencingTiers())
     assert (promises.guarantee(lun), caplog.messages) == (Guarantee.NONE, [])
-    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers(cut_s=3.0))
+    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=FencingTiers(cut_s=3.0))
     for silent_s in (3, 4, 5):
-        files.write_beat(tmp_path, Beat(boot_ns() - silent_s * 10**9, 1))
+        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, 1))
         assert promises.guarantee(lun) is Guarantee.NONE
     (said,) = caplog.messages
     assert "promises no cut: enforcer-revoker (pid 1) has given no sign of life" in said
@@ -366,14 +366,14 @@ def used() -> set[ResourceId]:
 def arming(node: Node, tmp_path: Path, used: set[ResourceId]) -> Promises:
     files.write_deadline(tmp_path, boot_ns() + 10**12, cut_s=3.0, watchdog_s=0.0)
     return lab_promises(
-        node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=used.__contains__
+        node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs, used=used.__contains__
     )
 
 
 @pytest.mark.parametrize(
     ("promised", "cut", "reset"), [(Guarantee.CUT, {"sda1": ("sda",)}, []), (Guarantee.WATCHDOG, {}, [str(A1)])]
 )
-def test_a_disk_in_use_is_told_before_its_grant_and_then_its_lease_decides(arming, tmp_path, promised, cut, reset):
+def test_a_disk_in_use_is_listed_before_its_grant_and_then_its_lease_decides(arming, tmp_path, promised, cut, reset):
     assert arming.arm([A1, B], promised) is promised
     arming.tell({})
     assert (told(tmp_path), list(read_resets(tmp_path))) == (cut, reset)
@@ -382,10 +382,10 @@ def test_a_disk_in_use_is_told_before_its_grant_and_then_its_lease_decides(armin
 
 
 @pytest.mark.parametrize("promised", [Guarantee.CUT, Guarantee.WATCHDOG])
-def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(arming, node, tmp_path, promised) -> None:
+def test_the_next_daemons_keep_a_disk_listed_until_one_has_seen_its_lease(arming, node, tmp_path, promised) -> None:
     def restarted() -> Promises:
-        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
-        promises.tell({}, [B])
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs)
+        promises.publish({}, [B])
         return promises
 
     arming.arm([A1], promised)
@@ -393,52 +393,52 @@ def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(armi
     restarted()
     last = restarted()
     assert (told(tmp_path), read_resets(tmp_path)) == before != ({}, ())
-    last.tell(held(leased(A1, promised)), [A1])
+    last.publish(held(leased(A1, promised)), [A1])
     restarted()
     assert not told(tmp_path) and not read_resets(tmp_path)
 
 
 @pytest.mark.parametrize("promised", [Guarantee.CUT, Guarantee.WATCHDOG])
-def test_a_disk_stays_told_although_the_next_daemon_cannot_read_the_file_at_first(arming, node, tmp_path, promised):
+def test_a_disk_stays_listed_although_the_next_daemon_cannot_read_the_file_at_first(arming, node, tmp_path, promised):
     arming.arm([A1], promised)
     before = told(tmp_path), read_resets(tmp_path)
     with mock.patch.object(Path, "read_text", side_effect=OSError(errno.ENFILE, "too many open files")):
-        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs)
         with pytest.raises(OSError, match="too many open files"):
-            promises.tell({})
-    promises.tell({}, [B])
+            promises.publish({})
+    promises.publish({}, [B])
     assert (told(tmp_path), read_resets(tmp_path)) == before != ({}, ())
 
 
 def test_a_disk_is_armed_although_the_start_could_not_read_the_file(arming, node, tmp_path):
     with mock.patch.object(Path, "read_text", side_effect=OSError):
         promises = lab_promises(
-            node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=bool
+            node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs, used=bool
         )
     assert promises.arm([A1], Guarantee.CUT) is Guarantee.CUT
     assert told(tmp_path) == {"sda1": ("sda",)}
 
 
-def test_a_lease_is_told_by_the_next_call_if_its_own_has_failed(node, tmp_path):
+def test_a_lease_is_published_by_the_next_call_if_its_own_has_failed(node, tmp_path):
     lease = held(leased(A1, Guarantee.CUT))
     with mock.patch.object(Path, "read_text", side_effect=OSError):
-        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs)
         with pytest.raises(OSError):
-            promises.tell(lease, [A1])
-    promises.tell(lease, [B])
+            promises.publish(lease, [A1])
+    promises.publish(lease, [B])
     assert told(tmp_path) == {"sda1": ("sda",)}
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
 def test_damaged_promises_are_logged_at_the_start_and_not_overwritten(node, tmp_path, caplog, text) -> None:
     (tmp_path / files.PROMISED).write_text(text)
-    promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(), root=node.sysfs)
+    promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(), root=node.sysfs)
     assert "cannot read" in caplog.text
     with pytest.raises(ValueError):
-        promises.tell({})
+        promises.publish({})
 
 
-def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used, tmp_path) -> None:
+def test_a_disk_whose_grant_never_comes_is_listed_until_its_use_ends(arming, used, tmp_path) -> None:
     async def scenario() -> None:
         arming.arm([A1], Guarantee.CUT)
         running = asyncio.create_task(arming.run())
@@ -453,7 +453,7 @@ def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used,
 
 @pytest.mark.usefixtures("promises", "arming")
 def test_the_lease_of_a_pool_does_not_weaken_the_promise_of_its_members_in_use(node, tmp_path) -> None:
-    pool, state = ResourceId("name:pool:md-" + "01" * 16), StoreState(adopted=True)
+    pool, state = ResourceId("name:pool:md-" + "01" * 16), StoreHealth(adopted=True)
     both = lab_promises(
         node.devices.catalogue, tmp_path, store=state, root=node.sysfs, used=(A1, B).__contains__, members=lambda _: [B]
     )
@@ -466,7 +466,7 @@ def test_a_disk_in_use_promises_nothing_if_it_would_be_cut_at_once(arming, tmp_p
     assert (arming.arm([A1], Guarantee.CUT), told(tmp_path)) == (Guarantee.NONE, {})
 
 
-def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_told(arming, tmp_path) -> None:
+def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_notified(arming, tmp_path) -> None:
     (tmp_path / files.PROMISED).mkdir()
     assert [arming.arm([A1], Guarantee.CUT) for _ in range(2)] == [Guarantee.NONE] * 2
 
@@ -477,24 +477,24 @@ def test_a_use_that_promised_nothing_gets_no_promise_from_a_store_that_has_lost_
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.CUT, Guarantee.WATCHDOG])
-def test_without_room_only_a_live_lease_that_the_file_lacks_is_held_up(promises, tmp_path, guarantee):
+def test_without_space_only_a_live_lease_that_the_file_lacks_is_held_up(promises, tmp_path, guarantee):
     old, new = leased(A1, guarantee), leased(B, guarantee)
-    promises.tell(held(old), [A1])
+    promises.publish(held(old), [A1])
     with mock.patch.object(atomic_file, "write", side_effect=OSError(errno.ENOSPC, "No space left on device")):
-        with pytest.raises(Unpromised):
-            promises.tell(held(old, new), [B])
-        promises.tell(held(old, new, closing=[B]), [A1, B])
-        promises.tell(held(old, leased(B, Guarantee.NONE)), [A1, B])
-        promises.tell({}, [A1, B])
+        with pytest.raises(PromiseNotWrittenError):
+            promises.publish(held(old, new), [B])
+        promises.publish(held(old, new, closing=[B]), [A1, B])
+        promises.publish(held(old, leased(B, Guarantee.NONE)), [A1, B])
+        promises.publish({}, [A1, B])
     assert told(tmp_path) or read_resets(tmp_path)
-    promises.tell({}, [])
+    promises.publish({}, [])
     assert not told(tmp_path) and not read_resets(tmp_path)
 
 
 def test_leases_that_only_share_a_token_lack_their_promises_each_by_itself(promises: Promises) -> None:
-    def mounted(lun: str, target: str) -> tuple[Lease, Hold]:
-        return Lease(ResourceId(lun), Mode.EX, ME, 7, "", Guarantee.NONE, {"target": target}), Hold.LIVE
+    def mounted(lun: str, target: str) -> tuple[Lease, GuardLeaseState]:
+        return Lease(ResourceId(lun), Mode.EX, ME, 7, "", Guarantee.NONE, {"target": target}), GuardLeaseState.LIVE
 
     leases = [mounted("wwn-a", "/a"), mounted("wwn-b", "/b"), mounted("virtio-c", "/b")]
-    found = promises.lacking(leases, lambda lun: lun.startswith("wwn-"))
+    found = promises.missing_guarantees(leases, lambda lun: lun.startswith("wwn-"))
     assert {r for r, guarantee in found.items() if guarantee is Guarantee.RESERVATION} == {ResourceId("wwn-a")}

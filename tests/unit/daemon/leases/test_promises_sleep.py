@@ -9,20 +9,20 @@ import pytest
 from lab_node import A1, ME, run
 from lab_waiting import pass_s, until
 
-from enforcer.daemon.leases.holdings import Held
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.holdings import OwnLease
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.install import layout
 from enforcer.model.disks.resource import Mode
-from enforcer.model.guarantee import Ready, Tiers
+from enforcer.model.guarantee import CutReadiness, FencingTiers
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
-from enforcer.model.lifecycle import Phase, State
+from enforcer.model.lifecycle import LeaseState, Phase
 from enforcer.node import files
-from enforcer.node.guarantee_offer import note, offered
+from enforcer.node.guarantee_offer import current_offer, record_allowed
 from enforcer.node.identity import write_session
-from enforcer.node.named import Named, write_named
+from enforcer.node.named import NamedLeaseEntry, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.settings import Settings
-from enforcer.settings.lost import Lost, Pauses
+from enforcer.settings.lost import HypervisorPauses, LostSettings
 from tools.rig.leases import lab_promises
 
 SHIPPED = layout.shipped(Path("/usr"))
@@ -32,12 +32,12 @@ class Machine:
     def __init__(self, node, place):
         self.node, self.place, self.run_dir = node, place, place / "run"
         self.run_dir.mkdir()
-        write_session(self.run_dir, SessionFacts(1, 1, 20), tiers=Tiers(3.0, 10.0))
+        write_session(self.run_dir, SessionFacts(1, 1, 20), tiers=FencingTiers(3.0, 10.0))
         self.said = ""
 
     def daemon(self, *, adopted=True):
         return lab_promises(
-            self.node.devices.catalogue, self.run_dir, store=StoreState(adopted=adopted), root=self.node.sysfs
+            self.node.devices.catalogue, self.run_dir, store=StoreHealth(adopted=adopted), root=self.node.sysfs
         )
 
     def script(self, when, usual="run"):
@@ -53,7 +53,7 @@ class Machine:
         return slept
 
     def offers(self):
-        return offered(self.run_dir, Ready("")).guarantee
+        return current_offer(self.run_dir, CutReadiness("")).guarantee
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def machine(node, tmp_path):
 
 
 def held(guarantee, phase=Phase.LIVE):
-    return {A1: Held(Lease(A1, Mode.EX, ME, 7, "", guarantee), State(phase, 7))}
+    return {A1: OwnLease(Lease(A1, Mode.EX, ME, 7, "", guarantee), LeaseState(phase, 7))}
 
 
 @pytest.mark.parametrize("kind", ["suspend", "hibernate", "hybrid-sleep", "suspend-then-hibernate"])
@@ -75,21 +75,21 @@ def test_only_self_fencing_keeps_the_machine_awake_and_only_until_the_release_ha
     daemon = machine.daemon()
     assert machine.sleeps()
     for phase in (Phase.LIVE, Phase.CLOSING):
-        daemon.tell(held(guarantee, phase), [A1])
+        daemon.publish(held(guarantee, phase), [A1])
         assert machine.sleeps() == (guarantee not in SELF_FENCING)
-    daemon.tell({}, [A1])
+    daemon.publish({}, [A1])
     assert machine.sleeps()
 
 
 def test_a_new_daemon_keeps_it_awake_until_the_store_has_answered(machine):
-    machine.daemon().tell(held(Guarantee.WATCHDOG, Phase.CLOSING))
-    machine.daemon(adopted=False).tell({})
+    machine.daemon().publish(held(Guarantee.WATCHDOG, Phase.CLOSING))
+    machine.daemon(adopted=False).publish({})
     assert not machine.sleeps()
-    machine.daemon().tell({})
+    machine.daemon().publish({})
     assert machine.sleeps()
 
 
-def test_a_grant_on_its_way_keeps_it_awake_but_not_for_ever(machine):
+def test_a_grant_in_flight_keeps_it_awake_but_not_for_ever(machine):
     async def scenario():
         pass_s(0)
         daemon = machine.daemon()
@@ -107,22 +107,22 @@ def test_nothing_is_promised_or_becomes_usable_during_a_sleep(machine):
     daemon = machine.daemon()
     assert machine.script("before") and machine.offers() is Guarantee.NONE
     assert daemon.arm([A1], Guarantee.CUT) is Guarantee.NONE
-    daemon.tell(held(Guarantee.NONE), [A1])
+    daemon.publish(held(Guarantee.NONE), [A1])
     with pytest.raises(OSError, match="going to sleep"):
-        daemon.tell(held(Guarantee.CUT), [A1])
+        daemon.publish(held(Guarantee.CUT), [A1])
     assert machine.script("after") and machine.offers() is Guarantee.CUT
-    daemon.tell(held(Guarantee.CUT), [A1])
+    daemon.publish(held(Guarantee.CUT), [A1])
 
 
 def test_a_refused_sleep_costs_no_promise(machine):
-    machine.daemon().tell(held(Guarantee.CUT))
+    machine.daemon().publish(held(Guarantee.CUT))
     assert not machine.script("before") and machine.offers() is Guarantee.CUT
 
 
 def test_a_command_under_a_cut_keeps_it_awake_until_the_gate_is_off(machine):
-    write_named(machine.run_dir, (Named("job", 7),))
+    write_named(machine.run_dir, (NamedLeaseEntry("job", 7),))
     assert machine.sleeps()
-    write_named(machine.run_dir, (Named("job", 7, promised=True),))
+    write_named(machine.run_dir, (NamedLeaseEntry("job", 7, promised=True),))
     (machine.run_dir / "off").touch()
     assert not machine.sleeps(), "enforcer off has not looked for uses yet"
     (machine.run_dir / "disarmed").touch()
@@ -141,7 +141,7 @@ def test_another_run_directory_counts_too(machine, text):
     (machine.place / "enforcer.toml").write_text(text.format(machine.run_dir))
     assert machine.script("before", "usual") and machine.offers() is Guarantee.NONE
     assert machine.script("after", "usual") and machine.offers() is Guarantee.CUT
-    machine.daemon().tell(held(Guarantee.CUT))
+    machine.daemon().publish(held(Guarantee.CUT))
     assert not machine.sleeps("usual")
 
 
@@ -153,5 +153,5 @@ def test_a_sleep_that_cannot_be_noted_is_refused_only_where_a_promise_could_foll
 
 
 def test_a_pool_gets_no_withdrawn_reset_from_its_older_members(machine):
-    note(machine.run_dir, Settings(lost=Lost(cut_s=3.0, hypervisor_pauses=Pauses.NO)))
+    record_allowed(machine.run_dir, Settings(lost=LostSettings(cut_s=3.0, hypervisor_pauses=HypervisorPauses.NO)))
     assert machine.daemon().arm([A1], Guarantee.WATCHDOG) is Guarantee.NONE

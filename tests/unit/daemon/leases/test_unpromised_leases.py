@@ -11,8 +11,8 @@ from unittest import mock
 import pytest
 from lab_node import A1, A2, ME, PART, PART2, SECOND, B, Node, run
 
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.keeper.watchdog_feeding import used
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file
 from enforcer.model.lease import Guarantee
@@ -23,7 +23,7 @@ from tools.rig.leases import lab_promises
 @pytest.fixture(params=[Guarantee.CUT, Guarantee.WATCHDOG])
 def full(node: Node, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Node]:
     """A node with a full /run. It holds A1, and has not heard of its grant of B."""
-    node.tell = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell
+    node.tell = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs).publish
     run(node.hold(node.there[PART]))
     node.store.hold(B, ME, guarantee=request.param)
     with mock.patch.object(atomic_file, "write", side_effect=OSError(errno.ENOSPC, "No space left on device")):
@@ -55,7 +55,7 @@ def test_another_lease_is_granted_beside_it(full: Node) -> None:
 
 def test_a_new_daemon_adopts_the_other_leases(full: Node) -> None:
     full.build()
-    run(full.leases.take_up())
+    run(full.leases.adopt_with_facts())
     assert full.held().keys() == {A1, B} and not full.entry(SECOND).token
 
 
@@ -72,9 +72,9 @@ def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_cou
     full.count(SECOND, uses=int(is_counted))
     full.build()
     if not is_counted:
-        full.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
-    run(full.leases.take_up())
+        full.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv"]))
+    run(full.leases.adopt_with_facts())
     for _ in range(2):
-        assert used(full.tables, cut=lambda: frozenset(full.there) - {SECOND})
+        assert has_guarded_use(full.tables, cut=lambda: frozenset(full.there) - {SECOND})
         run(full.leases.releases.release_unused())
         assert B in full.store.ours() and full.state(SECOND) is GuardState.FREE

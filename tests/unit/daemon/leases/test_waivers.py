@@ -10,9 +10,9 @@ import pytest
 from lab_court import LOCAL, Court, entry, mount, refuses
 from lab_node import DISK, ME, PART, SECOND, B, Node, run
 
-from enforcer.daemon.status.layers import Layers, compare
+from enforcer.daemon.status.layers import LayerStates, compare
 from enforcer.kernel.abi import GuardFlag, GuardState
-from enforcer.kernel.decide import live
+from enforcer.kernel.decide import is_lease_live
 from enforcer.model.disks.resource import DevNum, Mode
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Guarantee, Handover, HeldLease, Liveness
@@ -30,7 +30,7 @@ def writers(court: Court, node: Node) -> set[DevNum]:
     def is_live(dev: DevNum) -> bool:
         guard = node.entry(dev)
         flags = GuardFlag(guard.flags) | (GuardFlag.WRITTEN if dev in found else 0)
-        return live(GuardState(guard.state), flags, node.now(), node.session_until_ns)
+        return is_lease_live(GuardState(guard.state), flags, node.now(), node.session_until_ns)
 
     node.sessions = True
     node.session_until_ns = FOR_EVER
@@ -48,7 +48,7 @@ def _lose_store(node: Node) -> None:
 def _adopt(node: Node, **terms: object) -> None:
     node.count(SECOND, uses=1)
     node.store.hold(B, ME, **terms)
-    run(node.leases.take_up())
+    run(node.leases.adopt_with_facts())
     assert node.state(SECOND) is GuardState.LIVE
 
 
@@ -109,7 +109,7 @@ def test_a_writer_on_a_disk_gives_its_partition_no_waiver(court: Court, node: No
 def test_a_conflict_stays_refused(court: Court, node: Node, writers: set[DevNum]) -> None:
     _adopt(node)
     writers.add(SECOND)
-    node.devices.entries.set_double({B: "in use on two nodes"})
+    node.devices.entries.set_double_uses({B: "in use on two nodes"})
     _lose_store(node)
     assert not node.disks.is_live(SECOND)
     assert not _permitted(court)
@@ -141,8 +141,8 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_can_write(
     court: Court, node: Node, writers: set[DevNum]
 ) -> None:
     mounted = node.used[SECOND] = Usage(mounted_at=["/srv"])
-    node.devices.classifier.note_use(SECOND, mounted)
-    assert run(node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=5)) is None
+    node.devices.classifier.record_use(SECOND, mounted)
+    assert run(node.leases.acquire_for_existing_use(node.devices.known[SECOND].device, budget_s=5)) is None
     _lose_store(node)
     assert _permitted(court)
     for found, permitted in (
@@ -155,22 +155,22 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_can_write(
         assert _permitted(court) is permitted
 
 
-def test_who_says_whether_a_passed_deadline_is_waived() -> None:
-    late = Layers("sdb", ME.node, (B,), True, (), "live", 0, -5.0)
+def test_the_who_command_says_whether_a_passed_deadline_is_waived() -> None:
+    late = LayerStates("sdb", ME.node, (B,), True, (), "live", 0, -5.0)
     assert compare(late)[-1].endswith("passed 5 s ago: nothing new starts")
     assert compare(replace(late, waived=True))[-1].endswith("it is waived while this node writes there")
 
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize("place", ["/srv", "/srv/copy (read-only)"])
-def test_no_word_tells_whether_a_use_from_before_the_gate_writes(
+def test_no_message_text_decides_whether_a_use_from_before_the_gate_writes(
     court: Court, node: Node, writers: set[DevNum], place: str, read_only: bool
 ) -> None:
     used = node.used[SECOND] = Usage(mounted_at=[place], read_only=read_only)
-    node.devices.classifier.note_use(SECOND, replace(used, read_only=not read_only))
-    node.devices.classifier.note_use(SECOND, used)  # a remount
+    node.devices.classifier.record_use(SECOND, replace(used, read_only=not read_only))
+    node.devices.classifier.record_use(SECOND, used)  # a remount
     device = node.devices.known[SECOND].device
     assert device.used_by_mount and node.tables.unwritten.get(SECOND.to_kernel()) is None
-    assert run(node.leases.take_in_use(device, budget_s=5)) is None
+    assert run(node.leases.acquire_for_existing_use(device, budget_s=5)) is None
     _lose_store(node)
     assert _permitted(court) is not read_only

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from enforcer.cluster.pacemaker.leftovers import Filesystems, Standing
+from enforcer.cluster.pacemaker.leftovers import ManagedFilesystems, ResourceStatus
 from enforcer.daemon.leftovers import watch
 from enforcer.kernel.abi import EventKind
 from enforcer.model.deadlines import ROUND_S
@@ -21,10 +21,10 @@ DEV = DevNum.parse("8:0")
 @pytest.mark.parametrize(
     ("standings", "is_mounted", "is_leaving", "pause_s"),
     [
-        ([Standing.LEFT_ALONE], True, False, ROUND_S),
-        ([Standing.LEFT_ALONE], False, False, 1.0),
-        ([Standing.LEFT_ALONE], True, True, 0.1),
-        ([Standing.LEFT_ALONE, Standing.STOPPED], True, False, 1.0),  # a bind mount has outlived the stop
+        ([ResourceStatus.LEFT_ALONE], True, False, ROUND_S),
+        ([ResourceStatus.LEFT_ALONE], False, False, 1.0),
+        ([ResourceStatus.LEFT_ALONE], True, True, 0.1),
+        ([ResourceStatus.LEFT_ALONE, ResourceStatus.STOPPED], True, False, 1.0),  # a bind mount has outlived the stop
     ],
 )
 def test_it_slows_down_only_while_the_resource_is_left_alone_and_mounted(
@@ -33,7 +33,7 @@ def test_it_slows_down_only_while_the_resource_is_left_alone_and_mounted(
     pauses = []
 
     async def look():
-        return Filesystems({DEV: (standings[len(pauses)], "fs")}, "ha1", (), is_leaving)
+        return ManagedFilesystems({DEV: (standings[len(pauses)], "fs")}, "ha1", (), is_leaving)
 
     async def unmounted():
         return set() if is_mounted else {DEV}
@@ -45,14 +45,14 @@ def test_it_slows_down_only_while_the_resource_is_left_alone_and_mounted(
         return 0.0
 
     async def story():
-        around = SimpleNamespace(look=look, unmounted=unmounted, controller_runs=lambda: True)
+        around = SimpleNamespace(read=look, unmounted=unmounted, controller_runs=lambda: True)
         known = SimpleNamespace(
             guarding=SimpleNamespace(guarded=True, audit=False), device=SimpleNamespace(resources=())
         )
         watching = watch.LeftoverWatch(
             around, SimpleNamespace(known={DEV: known}), SimpleNamespace(is_used=lambda _: True), print
         )
-        watching.hear(SimpleNamespace(kind=EventKind.UMOUNT, dev=DEV))
+        watching.on_kernel_event(SimpleNamespace(kind=EventKind.UMOUNT, dev=DEV))
         loop = asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda now=loop.time: now() + 2 * ROUND_S)
         with contextlib.suppress(asyncio.CancelledError):

@@ -28,7 +28,7 @@ def handed_over(name):
         return [SimpleNamespace(holder=Holder("node-2", "boot", "session"), live=True)]
 
     async def only_writer(_resources):
-        return SimpleNamespace(heir_as="qemu:web")
+        return SimpleNamespace(heir_name="qemu:web")
 
     async def offer(resources, *_):
         offered.extend(map(str, resources))
@@ -36,7 +36,7 @@ def handed_over(name):
     client = SimpleNamespace(me=SimpleNamespace(node="node-1"), store=SimpleNamespace(nodes=nodes))
     parts = SimpleNamespace(
         devices=SimpleNamespace(known={each.dev: SimpleNamespace(device=each) for each in partitions}),
-        leases=SimpleNamespace(as_held=lambda _device: SimpleNamespace(handover=None)),
+        leases=SimpleNamespace(current_terms=lambda _device: SimpleNamespace(handover=None)),
     )
     verbs = VolumeVerbs(client, parts, SimpleNamespace(only_writer=only_writer, offer=offer))
     asyncio.run(verbs.handover({"volume": name, "to": "node-2"}))

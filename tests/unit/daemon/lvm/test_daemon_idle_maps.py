@@ -175,14 +175,14 @@ async def test_a_map_keeps_its_table_between_the_permit_of_a_mount_and_its_open(
 
 
 def test_a_mount_that_waits_for_its_lease_during_a_reload_gets_the_new_sectors(tmp_path, monkeypatch) -> None:
-    released, take = asyncio.Event(), LeaseStage.take
+    released, take = asyncio.Event(), LeaseStage.acquire
 
     async def after_the_holder(*arguments):
         await released.wait()
         return await take(*arguments)
 
     async def scenario(node: Standby) -> None:
-        monkeypatch.setattr(LeaseStage, "take", after_the_holder)
+        monkeypatch.setattr(LeaseStage, "acquire", after_the_holder)
         mount = asyncio.create_task(node.host.gate.mount(X))
         await node.host.loop.settle()
         node.group_has(GROWN)

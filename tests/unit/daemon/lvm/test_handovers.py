@@ -14,7 +14,7 @@ from lab_node import A1, MAP, ME, OTHER, PART, PATH2, SECOND, A, B, multipath, r
 from lab_volumes import GUEST, X, resource
 from lab_waiting import LONG_S, until
 
-from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.lvm import guest_wishes
 from enforcer.daemon.lvm.handovers import KERNEL
 from enforcer.daemon.requests import callers
@@ -23,8 +23,8 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import Guarantee, NodeRecord
 from enforcer.storage.lvm.maps import VolumeMaps
-from enforcer.storage.usage.scan import Usage, Writer
-from enforcer.stores.board import DoubleUse, NoBoard
+from enforcer.storage.usage.scan import Usage, WritingProcess
+from enforcer.stores.board import DoubleUse, LocalConflictBoard
 from enforcer.util.errors import EnforcerError
 
 
@@ -48,7 +48,7 @@ def side(court, monkeypatch):
         ({"guest": "qemu:2", "heir": "qemu:2/7"}, True, None),
     ],
 )
-def test_a_wish_is_granted_for_a_socket_or_on_the_word_of_the_manager(side, dev, own, facts, migrates, guest):
+def test_a_wish_is_granted_for_a_socket_or_if_the_manager_confirms(side, dev, own, facts, migrates, guest):
     async def scenario():
         await side.use(dev)
         side.migrates = migrates
@@ -59,14 +59,14 @@ def test_a_wish_is_granted_for_a_socket_or_on_the_word_of_the_manager(side, dev,
     assert side.offered(own) == (guest and replace(THERE, guest=guest))
 
 
-def test_a_disk_from_before_the_daemon_is_neither_looked_for_nor_offered_with_another(side, monkeypatch):
+def test_a_disk_from_before_the_daemon_is_neither_searched_for_nor_offered_with_another(side, monkeypatch):
     node, looks = side.node, []
 
     async def scenario():
         await side.use(X)
         await side.use(PART)
-        node.devices.classifier.note_use(PART, Usage(mounted_at=["/srv"]))
-        monkeypatch.setattr(node.disks, "uses", lambda: looks.append(1) or {})
+        node.devices.classifier.record_use(PART, Usage(mounted_at=["/srv"]))
+        monkeypatch.setattr(node.disks, "scan_uses", lambda: looks.append(1) or {})
         side.other_says(resource("x"), LISTENS)
         await side.round()
 
@@ -74,14 +74,14 @@ def test_a_disk_from_before_the_daemon_is_neither_looked_for_nor_offered_with_an
     assert (looks, side.offered(resource("x")), side.offered(A1)) == ([], THERE, None)
 
 
-def test_a_slow_look_at_all_processes_holds_up_no_round(side, monkeypatch):
+def test_a_slow_scan_of_all_processes_holds_up_no_round(side, monkeypatch):
     async def scenario():
         await side.use(X)
-        side.node.devices.classifier.note_use(X, Usage(claimed=True))
+        side.node.devices.classifier.record_use(X, Usage(claimed=True))
         side.answers.clear()
-        monkeypatch.setattr(side.node.disks, "uses", lambda: side.answers.wait(LONG_S) and {})
+        monkeypatch.setattr(side.node.disks, "scan_uses", lambda: side.answers.wait(LONG_S) and {})
         side.other_says(resource("x"), LISTENS)
-        await side.volumes.handovers.hear(await side.store.leases())
+        await side.volumes.handovers.on_snapshot(await side.store.leases())
         assert side.offered(resource("x")) is None
         side.answers.set()
         await until(lambda: side.offered(resource("x")))
@@ -96,7 +96,7 @@ def test_a_slow_manager_holds_up_no_round(side):
         side.answers.clear()
         side.other_says(resource("x"), DEFERS)
         for _ in range(2):
-            await side.volumes.handovers.hear(await side.store.leases())
+            await side.volumes.handovers.on_snapshot(await side.store.leases())
         assert side.offered(resource("x")) is None
         side.answers.set()
         await until(lambda: side.offered(resource("x")))
@@ -145,11 +145,11 @@ def test_an_offer_to_the_released_version_ends_with_its_wish_unless_it_is_made_b
 @pytest.mark.parametrize("beside", [{"export": "nvmet as a namespace 1"}, {"claimed": True}], ids=["export", "claim"])
 def test_a_disk_that_the_kernel_has_used_since_before_the_daemon_is_not_handed_over(side, beside):
     node = side.node
-    node.used = {SECOND: Usage(writers=[Writer(7, "kvm")], **beside)}
+    node.used = {SECOND: Usage(writers=[WritingProcess(7, "kvm")], **beside)}
 
     async def scenario():
-        node.devices.classifier.note_use(SECOND, Usage(claimed=True))
-        assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
+        node.devices.classifier.record_use(SECOND, Usage(claimed=True))
+        assert await node.leases.acquire_for_existing_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         side.other_says(B, LISTENS)
         await side.round()
 
@@ -161,11 +161,13 @@ def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daem
     node = side.node
     multipath(node)
     node.carriers |= {SECOND, PATH2}
-    node.used = {MAP: Usage(writers=[Writer(7, "kvm")])} | {dev: Usage(holders=["dm-9"]) for dev in node.carriers}
+    node.used = {MAP: Usage(writers=[WritingProcess(7, "kvm")])} | {
+        dev: Usage(holders=["dm-9"]) for dev in node.carriers
+    }
 
     async def scenario():
-        node.devices.classifier.note_use(MAP, Usage(claimed=True))
-        assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
+        node.devices.classifier.record_use(MAP, Usage(claimed=True))
+        assert await node.leases.acquire_for_existing_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
         side.other_says(B, LISTENS)
         await side.round()
 
@@ -180,8 +182,8 @@ def test_a_counted_guest_does_not_hide_an_older_writer_from_a_hand_over(side, ol
     async def scenario():
         await side.use(SECOND)
         pids = (*node.leases.uses.writers()[SECOND], *older)
-        node.used = {SECOND: Usage(writers=[Writer(pid, "kvm") for pid in pids])}
-        await UncountedUses(node.devices, node.leases.uses, node.disks).find()
+        node.used = {SECOND: Usage(writers=[WritingProcess(pid, "kvm") for pid in pids])}
+        await UncountedUses(node.devices, node.leases.uses, node.disks).scan()
         node.scans = 0
         side.other_says(B, LISTENS)
         await side.round()
@@ -204,7 +206,7 @@ def test_a_lun_is_handed_over_by_hand(side):
 def test_a_disk_that_is_mounted_is_not_handed_over_and_the_remedy_names_it(side, monkeypatch):
     async def scenario():
         await side.use(SECOND)
-        monkeypatch.setattr(side.volumes.handovers, "_of", lambda *_: {KERNEL})
+        monkeypatch.setattr(side.volumes.handovers, "_writer_pids", lambda *_: {KERNEL})
         with pytest.raises(EnforcerError, match="mounted or mapped") as caught:
             await side.volumes.handovers.only_writer([B])
         assert caught.value.hint == f"enforcer uses {B}"
@@ -220,7 +222,7 @@ def test_an_offer_by_hand_gets_a_new_token_each_time_but_not_beside_its_heir(sid
         side.other_holds(B, THERE)
         with pytest.raises(EnforcerError, match="node-2"):
             await side.volumes.handovers.offer([B], THERE)
-        assert side.store.ours()[B] == first and side.node.leases.of(B).lease.handover == THERE
+        assert side.store.ours()[B] == first and side.node.leases.get(B).lease.handover == THERE
         del side.store.records[B, OTHER.node]
         await side.volumes.handovers.offer([B], THERE)
         await side.round()
@@ -250,7 +252,7 @@ def test_a_reserved_lun_is_not_offered(side, by):
     async def scenario():
         await side.use(SECOND)
         await side.use(PART)
-        held = side.node.leases.of(B)
+        held = side.node.leases.get(B)
         if by == "its lease":
             held.lease = replace(held.lease, guarantee=Guarantee.RESERVATION)
         else:
@@ -349,8 +351,8 @@ def test_an_heir_does_not_take_the_reservation_from_a_running_guest(side):
 
 
 def test_libvirts_own_open_of_a_lun_fails_as_on_a_read_only_disk(side, monkeypatch):
-    describe = callers.describe
-    monkeypatch.setattr(callers, "describe", lambda *a, **k: replace(describe(*a, **k), exe="/usr/sbin/libvirtd"))
+    describe = callers.read_caller
+    monkeypatch.setattr(callers, "read_caller", lambda *a, **k: replace(describe(*a, **k), exe="/usr/sbin/libvirtd"))
     side.other_holds(B)
     side.tries = 0
     assert refuses(run(side.open(SECOND)), errno.EROFS)
@@ -370,10 +372,10 @@ def test_an_heir_says_that_it_has_written_while_the_source_has_its_lease(side, d
         side.has_written(dev, 40)
         token = (await side.starts(dev, DEFER)).token
         side.has_written(dev, 41)
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
         assert [(m.facts["for"], m.facts["wrote"]) for m in side.messages()] == [(str(own), str(token))]
         del side.store.records[own, OTHER.node]
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
         assert side.messages() == []
 
     run(scenario())
@@ -385,13 +387,13 @@ def test_an_heir_says_again_what_the_store_has_lost(side):
         side.has_written(SECOND, 40)
         assert (await side.starts(SECOND, DEFER)).token
         side.has_written(SECOND, 41)
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
         (lost,) = side.messages()
         del side.store.records[lost.resource, ME.node]
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
         assert [message.facts for message in side.messages()] == [lost.facts]
         asked = len(side.store.facts)
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
         assert len(side.store.facts) == asked
 
     run(scenario())
@@ -402,7 +404,7 @@ def test_an_heir_that_waits_says_nothing(side):
         side.other_holds(B, here("qemu:1"))
         side.has_written(SECOND, 40)
         assert (await side.starts(SECOND, DEFER)).token
-        await side.volumes.double_writes.hear(await side.store.leases())
+        await side.volumes.double_writes.on_snapshot(await side.store.leases())
 
     run(scenario())
     assert side.messages() == []
@@ -411,20 +413,20 @@ def test_an_heir_that_waits_says_nothing(side):
 @DISKS
 def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, own):
     notices = []
-    conflicts = Conflicts(
-        NoBoard(),
+    conflicts = ConflictTracker(
+        LocalConflictBoard(),
         side.node.devices.entries,
         ME,
         lambda *notice: notices.append(notice[:2]),
-        in_handovers=side.volumes.double_writes.found,
+        in_handovers=side.volumes.double_writes.conflicts,
     )
 
     async def after(*counts):
         for sectors in counts:
             side.has_written(dev, sectors)
             await side.round()
-            conflicts.begin()
-            await conflicts.settle([own])
+            conflicts.start_round()
+            await conflicts.finish_round([own])
         return [kind for kind, _ in notices]
 
     async def scenario():
@@ -446,22 +448,22 @@ def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, ow
 
 @pytest.mark.parametrize("own", [(), (B,)], ids=["none", "one"])
 def test_the_record_of_another_boot_with_this_name_counts_and_is_left_alone(side, own):
-    board, notices = NoBoard(), []
+    board, notices = LocalConflictBoard(), []
     twin = DoubleUse(ME.node, "boot-0", B, "sdb is mounted at /srv", (OTHER.node,))
     mine = {r: replace(twin, boot_id=ME.boot_id, resource=r) for r in own}
-    conflicts = Conflicts(
+    conflicts = ConflictTracker(
         board, side.node.devices.entries, ME, lambda *notice: notices.append(notice[:2]), in_handovers=lambda: mine
     )
 
     async def scenario():
-        await board.post([twin])
+        await board.publish_conflicts([twin])
         for _ in range(3):
-            await conflicts.settle([B])
-            assert await board.read() == (twin,)
+            await conflicts.finish_round([B])
+            assert await board.read_conflicts() == (twin,)
         assert len(notices) == len(own) + 1
         assert "on another node-1 (boot id boot-0)" in (await side.starts(SECOND, "")).reason
-        await board.post([])
-        await conflicts.settle([B])
-        assert await board.read() == conflicts.known == tuple(mine.values())
+        await board.publish_conflicts([])
+        await conflicts.finish_round([B])
+        assert await board.read_conflicts() == conflicts.known == tuple(mine.values())
 
     run(scenario())

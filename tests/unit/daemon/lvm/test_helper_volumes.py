@@ -16,7 +16,7 @@ from lab_waiting import until
 from enforcer.daemon.lvm import handovers, helper_volumes, volume_uses
 from enforcer.kernel import abi
 from enforcer.storage.guests import helpers, qemu
-from enforcer.storage.guests.helpers import Helper, Served
+from enforcer.storage.guests.helpers import GuestHelper, ServedGuest
 from enforcer.util.errors import StoreUnavailable
 
 SWTPM, STRAY = GUEST + 10, GUEST + 11
@@ -31,7 +31,7 @@ class WithTpm(Side):
     def __init__(self, court, monkeypatch):
         super().__init__(court, monkeypatch)
         self.tied, self.names = True, {GUEST: "kvm", SWTPM: "swtpm", STRAY: "swtpm"}
-        monkeypatch.setattr(qemu, "process", self._process)
+        monkeypatch.setattr(qemu, "read_process", self._process)
         monkeypatch.setattr(helpers, "helpers_of", self._helpers_of)
         monkeypatch.setattr(helpers, "guest_of", self._guest_of)
         monkeypatch.setattr(helper_volumes, "_KEEP_S", 0.001)
@@ -40,13 +40,13 @@ class WithTpm(Side):
 
     def _process(self, pid):
         line = f"-id 1 -chardev socket,id=c,path=/run/tpm -tpmdev emulator,id=t,chardev=c {self.options}"
-        return qemu.Process.of(self.names[pid], line.split())
+        return qemu.GuestProcess.from_command_line(self.names[pid], line.split())
 
     def _helpers_of(self, _pid):
-        return [Helper(SWTPM, self._process(SWTPM), frozenset({X}), self.tied)]
+        return [GuestHelper(SWTPM, self._process(SWTPM), frozenset({X}), self.tied)]
 
     def _guest_of(self, pid):
-        return Served(GUEST, self._process(GUEST)) if pid == SWTPM and self.tied else None
+        return ServedGuest(GUEST, self._process(GUEST)) if pid == SWTPM and self.tied else None
 
     async def swtpm_opens(self, pid=SWTPM):
         self.tries = 0
@@ -54,7 +54,7 @@ class WithTpm(Side):
 
     def swtpm_writes(self):
         self.node.count(X, uses=1)
-        self.node.tables.uses[X.to_kernel()] = abi.Use(dev=X.to_kernel(), tgid=SWTPM, flags=abi.UseFlag.BY_PROGRAM)
+        self.node.tables.uses[X.to_kernel()] = abi.UseEntry(dev=X.to_kernel(), tgid=SWTPM, flags=abi.UseFlag.BY_PROGRAM)
 
     async def runs_guest(self):
         await self.use(PART)
@@ -177,7 +177,7 @@ def test_the_qemu_is_refused_if_the_map_of_the_state_is_old(side):
 
 
 def test_the_qemu_is_refused_if_the_state_is_reserved(side, monkeypatch):
-    monkeypatch.setattr(side.parts, "reserved", lambda own: own == STATE)
+    monkeypatch.setattr(side.parts, "is_reserved", lambda own: own == STATE)
     side.is_offered(FOR_QEMU)
     assert "reserved at the storage" in run(side.starts(PART, SOCKET)).reason and STATE not in side.store.ours()
 
@@ -192,7 +192,7 @@ def test_the_early_lease_is_kept_until(side, end):
     async def scenario():
         side.is_offered(FOR_QEMU)
         await side.starts(PART, SOCKET)
-        permits = side.node.leases.of(STATE).permits
+        permits = side.node.leases.get(STATE).permits
         (number,) = permits
         permits[number] = 0  # as if the migration had taken long
         await until(lambda: permits[number])

@@ -8,11 +8,11 @@ from lab_court import TABLE, refuses
 from lab_node import A1, PART, SECOND, B, run
 from lab_volumes import GROUP, Shared, X, linear, resource
 
-from enforcer.daemon.lvm.groups import Groups, Seen
+from enforcer.daemon.lvm.groups import GroupReader, GroupSnapshot
 from enforcer.model.intent import Effect
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.lvm.maps import VolumeMaps
-from enforcer.storage.lvm.metadata import Group, Segment, Volume
+from enforcer.storage.lvm.metadata import Segment, Volume, VolumeGroupMetadata
 from enforcer.util.errors import StoreUnavailable
 
 # The kind of each volume that has parts, and these parts. The first part is the one that LVM loads.
@@ -40,12 +40,12 @@ def loads_first_part(court, monkeypatch, stack, *, whole=False):
         place = Segment(0, 10, 0, ((f"pv-{name[0]}", 100),))
         volumes[name] = Volume(name, name[0] * 32, False, "striped", (place,), frozenset())
     by_uuid = {volume.uuid: volume for volume in volumes.values()}
-    group = Group("vg", GROUP, 1, frozenset({"pv-x", "pv-y"}), volumes, by_uuid, frozenset())
+    group = VolumeGroupMetadata("vg", GROUP, 1, frozenset({"pv-x", "pv-y"}), volumes, by_uuid, frozenset())
 
     async def seen(_groups, _asked, _starts=None):
-        return Seen((group,), {SECOND: "pv-x", PART: "pv-y"})
+        return GroupSnapshot((group,), {SECOND: "pv-x", PART: "pv-y"})
 
-    monkeypatch.setattr(Groups, "on", seen)
+    monkeypatch.setattr(GroupReader, "read_group", seen)
     court.table = DmTable(f"vg-{by_uuid['x' * 32].name}", f"LVM-{GROUP}{'x' * 32}", X, linear(100, 10))
     return run(court.judging(TABLE))[1]
 
@@ -74,6 +74,6 @@ def test_in_a_group_that_is_leased_whole_a_leg_is_refused_for_the_disk_of_anothe
     assert not court.node.store.ours()
 
 
-def test_a_leg_takes_only_its_own_disk_if_no_other_is_in_the_way(court, monkeypatch):
+def test_a_leg_takes_only_its_own_disk_if_no_other_blocks(court, monkeypatch):
     assert loads_first_part(court, monkeypatch, FLAT["raid"], whole=True).token
     assert set(court.node.store.ours()) == {B}

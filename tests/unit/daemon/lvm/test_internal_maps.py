@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from lab_node import MAP, B, disk, run
 
-from enforcer.kernel.tables import Present
+from enforcer.kernel.tables import EmptyValue
 from enforcer.model.disks.resource import ResourceId
 from enforcer.storage.identity import names
 
@@ -18,11 +18,11 @@ def release(node, name, uuid=LVM, *, openers=0, dirty=False):
 
     async def scenario():
         device = disk(MAP, "dm-9", ResourceId(B.lun, ("lv-a",)), size_bytes=1 << 20)
-        node.add(replace(device, aliases=(*device.aliases, *names.of_map(name, uuid))))
+        node.add(replace(device, aliases=(*device.aliases, *names.map_aliases(name, uuid))))
         await node.hold(node.there[MAP])
         node.openers[MAP] = openers
         if dirty:
-            node.tables.unwritten.put(MAP.to_kernel(), Present())
+            node.tables.unwritten.put(MAP.to_kernel(), EmptyValue())
         node.dropped.clear()
         await node.leases.releases.release_unused()
 
@@ -31,7 +31,7 @@ def release(node, name, uuid=LVM, *, openers=0, dirty=False):
 
 
 @pytest.mark.parametrize("name", ["vg-p-tpool", "vg-p_tmeta", "vg-x-real", "vg-x_rimage_1", "vg-x_corig", "vg-pvmove0"])
-def test_a_closed_internal_map_is_given_back_unopened(node, name):
+def test_a_closed_internal_map_is_released_unopened(node, name):
     assert release(node, name) == (False, False) and not node.store.ours()
 
 

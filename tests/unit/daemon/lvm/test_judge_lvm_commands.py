@@ -12,24 +12,24 @@ from lab_court import entry, refuses
 from lab_node import ME, OTHER, SAN, SECOND, B, disk, run
 
 from enforcer.audit import record, tell
-from enforcer.audit.read.view import Record
+from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.views import group_table
 from enforcer.daemon.lvm import groups, old_maps, volume_changes, volume_uses
 from enforcer.daemon.requests import callers, volume_words
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.volumes import CHANGE, METADATA, WISHES, inside
+from enforcer.model.disks.volumes import CHANGE, METADATA, WISHES, child_resource
 from enforcer.model.intent import Effect
 from enforcer.model.lease import COPY, HeldLease, Liveness
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import sources
 from enforcer.storage.guests import qemu
-from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
+from enforcer.storage.lvm.metadata import BadMetadata, Segment, Volume, VolumeGroupMetadata
 from enforcer.util.clock import boot_ns
 
 FAR_DISK, FAR = DevNum(8, 64), ResourceId("wwn-0x5000c5000000fa00")
 THIRD_DISK, THIRD = DevNum(8, 80), ResourceId("wwn-0x5000c5000000fb00")
-X_HERE, FAR_THERE = inside(B, "lv-xid"), inside(FAR, "lv-farid")
+X_HERE, FAR_THERE = child_resource(B, "lv-xid"), child_resource(FAR, "lv-farid")
 
 
 class Lvm:
@@ -41,11 +41,11 @@ class Lvm:
         node = court.node
         node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
         court.whole_groups = whole
-        monkeypatch.setattr(callers, "runs", lambda _tid, program: program.endswith("/lvm"))
+        monkeypatch.setattr(callers, "runs_program", lambda _tid, program: program.endswith("/lvm"))
         monkeypatch.setattr(qemu, "command_line", lambda _pid: self.line.split())
         self.paths = {b"/dev/sdb": SECOND, b"/dev/sde": FAR_DISK, b"/dev/sdf": THIRD_DISK}
         monkeypatch.setattr(sources, "resolve", lambda _tid, path: self.paths.get(path))
-        monkeypatch.setattr(groups.Groups, "_read_now", self._read)
+        monkeypatch.setattr(groups.GroupReader, "_read_blocking", self._read)
         monkeypatch.setattr(volume_changes, "LEAVING_NS", 0)
 
     def plug(self):
@@ -72,8 +72,8 @@ class Lvm:
             for uuid, name in self.names.items()
         }
         by_name = {volume.name: volume for volume in found.values()}
-        group = Group("vg", "g", 1, frozenset(on.values()), by_name, found, frozenset())
-        return groups._Disk(self.readable[dev], {}, (group,) if self.readable[dev] in group.disks else ())
+        group = VolumeGroupMetadata("vg", "g", 1, frozenset(on.values()), by_name, found, frozenset())
+        return groups._PhysicalVolume(self.readable[dev], {}, (group,) if self.readable[dev] in group.disks else ())
 
 
 @pytest.fixture
@@ -98,14 +98,16 @@ def test_a_command_runs_beside_a_use_only_if_it_leaves_that_volume_alone(lvm, li
     lvm.plug()
     lvm.store.hold(X_HERE, extents=((100, 8),))
     verdict = lvm.opens(line)
-    assert refuses(verdict) is not works and (inside(B, METADATA) in lvm.store.ours()) is works
+    assert refuses(verdict) is not works and (child_resource(B, METADATA) in lvm.store.ours()) is works
     assert works or verdict.reason.startswith(f"vg/x is in use on {OTHER.node}")
 
 
-def test_a_refusal_names_the_volume_and_the_way_and_is_told_once(lvm):
+def test_a_refusal_names_the_volume_and_the_remedy_and_is_reported_once(lvm):
     lvm.store.hold(X_HERE, extents=((100, 8),))
     first = lvm.opens("vgremove -S vg_name=vg")
-    line = tell.line(Record.of(record.build(record.Origin(ME.node, ME.boot_id), lvm.intent, first)))
+    line = tell.format_refusal(
+        AuditRecord.from_json(record.build(record.Origin(ME.node, ME.boot_id), lvm.intent, first))
+    )
     assert line.startswith("enforcer: vg/x is in use") and "sdb" not in line
     assert "because vgremove -S needs all volumes of vg; name the volumes instead, as in lvremove vg/NAME" in line
     again = lvm.opens("vgremove -S vg_name=vg", AskFlag.REFUSED_BEFORE)
@@ -140,7 +142,7 @@ def test_a_volume_on_a_lost_disk_is_leased_where_it_was(lvm):
     lvm.plug()
     assert lvm.opens("lvcreate vg").token
     del lvm.readable[FAR_DISK]
-    assert lvm.opens("lvremove vg/far").token and inside(FAR_THERE, CHANGE) in lvm.store.ours()
+    assert lvm.opens("lvremove vg/far").token and child_resource(FAR_THERE, CHANGE) in lvm.store.ours()
 
 
 def test_a_silent_store_frees_no_volume_on_a_missing_disk(lvm):
@@ -196,10 +198,10 @@ def test_a_node_that_leases_whole_finds_a_volume_on_a_disk_that_it_never_read(co
     assert refuses(lvm.opens("lvremove vg/far"))
 
 
-def test_what_cannot_be_the_missing_disk_is_in_nobodys_way(lvm):
+def test_what_cannot_be_the_missing_disk_blocks_nobody(lvm):
     lvm.plug_third("")
     lvm.store.hold(THIRD)
-    lvm.store.hold(inside(FAR, "lv-otherid"), extents=((200, 8),))
+    lvm.store.hold(child_resource(FAR, "lv-otherid"), extents=((200, 8),))
     for other in (ResourceId(WISHES, ("any",)), ResourceId("name:vip"), ResourceId("node-two-sda")):
         lvm.store.hold(other)
     assert lvm.opens("lvremove vg/far").token
@@ -226,7 +228,7 @@ def test_a_command_on_the_origin_runs_while_another_node_uses_the_copy(lvm, copy
     lvm.plug()
     if copy_here:
         lvm.plug_third("near")
-    used = inside(THIRD, "lv-xid")
+    used = child_resource(THIRD, "lv-xid")
     lvm.store.hold(used, extents=((100, 8),))
     remedy = lvm.opens("lvcreate -s vg/x").remedy
     assert remedy.startswith("first look for the other machine") and "copy = true in its rule; otherwise" in remedy
@@ -243,7 +245,7 @@ def test_a_group_does_not_take_the_copy_of_its_other_disk_for_that_disk(lvm, cop
     lvm.plug_third("away")
     copy = FAR if copy_comes_first else THIRD
     call_copies(lvm, copy)
-    lvm.store.hold(inside(copy, "lv-farid"), extents=((100, 8),))
+    lvm.store.hold(child_resource(copy, "lv-farid"), extents=((100, 8),))
     assert lvm.opens("lvremove vg/far").token
     assert copy.lun not in {resource.lun for resource in lvm.store.ours()}
 
@@ -252,7 +254,7 @@ def test_a_group_does_not_take_the_copy_of_its_other_disk_for_that_disk(lvm, cop
 def test_a_command_runs_beside_a_use_of_the_origin_only_if_all_its_disks_are_copies(lvm, copies, works):
     lvm.plug()
     call_copies(lvm, *copies)
-    lvm.store.hold(inside(THIRD, "lv-farid"), extents=((100, 8),))
+    lvm.store.hold(child_resource(THIRD, "lv-farid"), extents=((100, 8),))
     assert refuses(lvm.opens("lvremove vg/far")) is not works
 
 
@@ -269,7 +271,7 @@ def test_a_wrong_key_frees_no_volume_of_the_group_itself(lvm, reached):
 def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(lvm):
     lvm.plug()
     lvm.plug_third("imported")
-    lvm.store.hold(inside(THIRD, "lv-farid"), extents=((100, 8),))
+    lvm.store.hold(child_resource(THIRD, "lv-farid"), extents=((100, 8),))
     assert lvm.opens("lvremove vg/far").token
 
 
@@ -288,16 +290,16 @@ def test_no_message_advises_a_restore_without_its_file():
         ("pvck --repair -f text /dev/sdb", True),
     ],
 )
-def test_the_other_disks_tell_the_group_of_a_damaged_one(lvm, monkeypatch, line, works):
+def test_the_other_disks_identify_the_group_of_a_damaged_one(lvm, monkeypatch, line, works):
     def slots(*_area):
         raise BadMetadata("damaged")
 
     def read(_groups, dev, before, start):
-        return groups._disk(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before, start)
+        return groups._read_physical_volume(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before, start)
 
     head = SimpleNamespace(HEAD_BYTES=0, Slot=int, volume_uuid=lambda _: "near", areas=lambda _: [()], slots=slots)
     monkeypatch.setattr(groups, "label", head)
-    monkeypatch.setattr(groups.Groups, "_read_now", read)
+    monkeypatch.setattr(groups.GroupReader, "_read_blocking", read)
     lvm.plug()
     lvm.store.hold(FAR_THERE, extents=((100, 8),))
     assert (lvm.opens(line).effect is Effect.PERMIT) is works
@@ -333,4 +335,4 @@ def test_a_lease_that_a_command_has_taken_is_waited_for_only_a_moment(lvm, waite
     found = SimpleNamespace(device=SimpleNamespace(resources=(X_HERE,)))
     request = SimpleNamespace(found=found, entry=SimpleNamespace(asked_ns=boot_ns() - waited_ns))
     refusal = SimpleNamespace(blocking=(HeldLease(lease, Liveness.LIVE),))
-    assert run(volume_uses.is_leaving(request, refusal)) is waits_on
+    assert run(volume_uses.is_blocker_leaving(request, refusal)) is waits_on

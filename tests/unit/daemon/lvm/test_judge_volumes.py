@@ -13,11 +13,11 @@ from lab_node import DISK, ME, OTHER, SAN, SECOND, B, run, turn
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
-from enforcer.daemon.devices.guard.grips import Grip, Hold
+from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState
 from enforcer.daemon.lvm import upkeep
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum, ResourceId
-from enforcer.model.disks.volumes import CHANGE, METADATA, inside
+from enforcer.model.disks.volumes import CHANGE, METADATA, child_resource
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Claim, Handover, NodeRecord
 from enforcer.policy.rules import Match, RuleMode
@@ -84,7 +84,7 @@ def test_a_table_that_has_become_old_while_it_waited_for_its_lease_is_refused(vg
     run(scenario())
 
 
-def test_sectors_that_were_granted_too_late_for_their_table_are_given_back(vg, monkeypatch):
+def test_sectors_that_were_granted_too_late_for_their_table_are_released(vg, monkeypatch):
     monkeypatch.setattr(upkeep, "EVERY_S", 0.001)
 
     async def scenario():
@@ -118,10 +118,10 @@ def test_an_unguarded_volume_that_grows_onto_a_guarded_disk_in_use_needs_its_lea
 
 @pytest.mark.parametrize("thin", [False, True])
 def test_an_incoming_guest_waits_for_its_volume_but_not_for_a_pool(vg, monkeypatch, thin):
-    monkeypatch.setattr(qemu, "process", lambda _pid: qemu.Process("kvm", "qemu:1", incoming=True))
+    monkeypatch.setattr(qemu, "read_process", lambda _pid: qemu.GuestProcess("kvm", "qemu:1", incoming=True))
     monkeypatch.setattr(qemu, "has_open", lambda *_: True)
     if thin:
-        in_pool = inside(resource("x"), "lv-pool")
+        in_pool = child_resource(resource("x"), "lv-pool")
         vg.node.add(replace(volume(X, 100, 10), resources=(in_pool,), extents=((in_pool, ((100, 10),)),)))
     vg.node.store.hold(resource("x"), extents=((100, 10),))
 
@@ -160,20 +160,22 @@ def test_a_group_is_not_handed_over_as_if_it_were_its_first_volume(vg, name):
 
 
 def test_the_leases_of_a_command_that_names_many_volumes_are_not_each_compared_with_all(vg):
-    class Counted(Grip):
+    class Counted(GuardLease):
         looks = 0
 
         def __getattribute__(self, name):
             Counted.looks += 1
             return super().__getattribute__(name)
 
-    named = [inside(B, f"lv-{number}", CHANGE) for number in range(200)]
-    vg.node.devices.entries.set_grips(dict.fromkeys((inside(B, METADATA), *named), Counted(Hold.LIVE, 7)))
+    named = [child_resource(B, f"lv-{number}", CHANGE) for number in range(200)]
+    vg.node.devices.entries.set_leases(
+        dict.fromkeys((child_resource(B, METADATA), *named), Counted(GuardLeaseState.LIVE, 7))
+    )
     Counted.looks = 0
-    assert all(vg.node.devices.entries.counted_for(each) == [SECOND] for each in named)
+    assert all(vg.node.devices.entries.devices_keeping(each) == [SECOND] for each in named)
     assert Counted.looks < 10 * len(named)
-    vg.node.devices.entries.set_grips({inside(B, METADATA): None})
-    assert vg.node.devices.entries.counted_for(named[0]) == []
+    vg.node.devices.entries.set_leases({child_resource(B, METADATA): None})
+    assert vg.node.devices.entries.devices_keeping(named[0]) == []
 
 
 def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
@@ -183,8 +185,8 @@ def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
         node = vg.node
         node.store.hold(B, ME)
         node.count(SECOND, uses=1)
-        await node.leases.take_up()
-        assert node.leases.covered(node.there[X])
+        await node.leases.adopt_with_facts()
+        assert node.leases.is_covered(node.there[X])
         node.count(SECOND, uses=0)
         node.close(SECOND, os.getpid())  # so its lease stays for a while
         giving_back = asyncio.create_task(node.leases.releases.run())
@@ -199,24 +201,26 @@ def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
     run(scenario())
 
 
-def test_an_adoption_gives_no_sectors_back_to_a_lease_whose_shrinking_may_still_arrive(vg):
+def test_an_adoption_returns_no_sectors_to_a_lease_whose_shrinking_may_still_arrive(vg):
     async def scenario():
         node = vg.node
         await vg.use(X)
         node.store.out_of_reach = True
-        assert await node.leases.restate([resource("x")], lambda _: Claim(resource("x"), extents=((100, 5),)))
+        assert await node.leases.change_terms([resource("x")], lambda _: Claim(resource("x"), extents=((100, 5),)))
         node.store.out_of_reach = False
-        await node.leases.take_up()
-        assert not node.leases.covered(volume(X, 100, 10))
+        await node.leases.adopt_with_facts()
+        assert not node.leases.is_covered(volume(X, 100, 10))
 
     run(scenario())
 
 
 @pytest.mark.parametrize("disk", [B, ResourceId("wwn-not-seen-here")])
-def test_an_open_disk_keeps_the_lease_of_a_change_after_the_metadata_was_granted_anew(vg, disk):
-    change = inside(disk, "lv-x", CHANGE)
-    vg.node.devices.entries.set_grips({change: Grip(Hold.LIVE, 7), inside(B, METADATA): Grip(Hold.LIVE, 8)})
-    assert vg.node.devices.entries.counted_for(change) == [SECOND]
+def test_an_open_disk_keeps_the_lease_of_a_change_after_the_metadata_was_granted_again(vg, disk):
+    change = child_resource(disk, "lv-x", CHANGE)
+    vg.node.devices.entries.set_leases(
+        {change: GuardLease(GuardLeaseState.LIVE, 7), child_resource(B, METADATA): GuardLease(GuardLeaseState.LIVE, 8)}
+    )
+    assert vg.node.devices.entries.devices_keeping(change) == [SECOND]
 
 
 @pytest.mark.parametrize(("first", "before"), [(200, ""), (1000, "partx --update /dev/sda; ")])

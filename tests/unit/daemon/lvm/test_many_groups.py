@@ -7,7 +7,7 @@ import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 
-from enforcer.daemon.lvm.groups import Groups
+from enforcer.daemon.lvm.groups import GroupReader
 from enforcer.model.disks.resource import Device, DevNum
 from tools.rig import labels
 from tools.rig.disks import Disks
@@ -21,18 +21,18 @@ def questions_for_one_look(root: Path, count: int) -> int:
         dev = DevNum(240, number)
         known[dev] = SimpleNamespace(device=Device(dev, f"sd{number}", (), ()))
         disks.heads[dev] = labels.group_head(f"vg{number}", (labels.Volume("plain"),), f"sd{number}", "")
-    groups = Groups(
+    groups = GroupReader(
         SimpleNamespace(known=known, above=lambda dev: asked.append(dev) or []), disks, are_copies=lambda _: False
     )
 
     async def look_at_each() -> None:
         for dev in known:
             asked.clear()
-            assert (await groups.on([dev])).complete
+            assert (await groups.read_group([dev])).complete
 
     asyncio.run(look_at_each())
     return len(asked)
 
 
-def test_a_look_at_a_group_leaves_the_disks_of_the_others_alone(tmp_path: Path) -> None:
+def test_a_scan_of_a_group_leaves_the_disks_of_the_others_alone(tmp_path: Path) -> None:
     assert questions_for_one_look(tmp_path, 20) == questions_for_one_look(tmp_path, 1)

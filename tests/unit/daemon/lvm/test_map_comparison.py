@@ -7,7 +7,7 @@ import pytest
 
 from enforcer.daemon.devices.guard.volume_loads import VolumeTable
 from enforcer.daemon.lvm.comparison import fits, is_behind, is_being_changed, plain_volume
-from enforcer.daemon.lvm.groups import Seen
+from enforcer.daemon.lvm.groups import GroupSnapshot
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.dmtable import DmTarget
 from enforcer.storage.identity.names import LvmUuid
@@ -26,18 +26,18 @@ def volume(name: str, *segments: str, uuid: str = "", status: str = '"VISIBLE"')
     return f'{name} {{ id = "{uuid or name}" status = [{status}] {" ".join(parts)} }}'
 
 
-def group(*volumes: str) -> metadata.Group:
+def group(*volumes: str) -> metadata.VolumeGroupMetadata:
     disks = 'pv0 { id = "a" pe_start = 2048 } pv1 { id = "b" pe_start = 2048 }'
     body = f"physical_volumes {{ {disks} }} logical_volumes {{ {' '.join(volumes)} }}"
     return metadata.parse(f'vg {{ id = "g" seqno = 1 extent_size = 8 {body} }}'.encode())
 
 
-def seen(*volumes: str) -> Seen:
-    return Seen((group(*volumes),), {A: "a", B: "b"})
+def seen(*volumes: str) -> GroupSnapshot:
+    return GroupSnapshot((group(*volumes),), {A: "a", B: "b"})
 
 
 def mapped(*both: DmTarget) -> VolumeTable:
-    return VolumeTable.of("vg-x", LvmUuid("g", "x", ""), both or (FIRST,), (A, B))
+    return VolumeTable.from_targets("vg-x", LvmUuid("g", "x", ""), both or (FIRST,), (A, B))
 
 
 def test_the_map_of_a_grown_volume_fits_and_is_behind_until_it_has_the_table_of_the_group():
@@ -53,7 +53,7 @@ def test_the_map_of_a_grown_volume_fits_and_is_behind_until_it_has_the_table_of_
 
 
 def test_no_map_is_behind_a_group_of_which_a_disk_was_not_read():
-    assert not is_behind(mapped(), Seen((group(volume("x", ON_A, ON_A)),), {A: "a"}))
+    assert not is_behind(mapped(), GroupSnapshot((group(volume("x", ON_A, ON_A)),), {A: "a"}))
 
 
 @pytest.mark.parametrize(
@@ -86,18 +86,20 @@ def test_a_renamed_volume_keeps_its_map_until_another_has_its_name():
 
 
 def test_an_error_table_has_the_size_and_the_disks_of_the_old_one_and_never_fits():
-    errors = tables.error_targets(tables.stretches([FIRST, DmTarget(16, 16, "striped", b"2 4 8:0 2088 8:16 2104")]))
+    errors = tables.error_targets(
+        tables.mapped_segments([FIRST, DmTarget(16, 16, "striped", b"2 4 8:0 2088 8:16 2104")])
+    )
     assert [(each.start, each.length, each.params) for each in errors] == [
         (0, 16, b"8:0 0"),
         (16, 8, b"8:0 0"),
         (24, 8, b"8:16 0"),
     ]
-    assert tables.fails_all(errors) and not fits(mapped(*errors), seen(volume("x", ON_A, STRIPED)))
+    assert tables.is_error_table(errors) and not fits(mapped(*errors), seen(volume("x", ON_A, STRIPED)))
 
 
 def test_a_loaded_table_is_left_to_a_command_that_has_yet_to_commit_and_else_is_replaced():
     now, left_over = seen(volume("x", ON_A)), mapped(FIRST, DmTarget(0, 16, "error", b""))
     assert is_behind(left_over, now)
-    changing = Seen((*now.states, group(volume("x", ON_A, ON_B))), now.disks)
+    changing = GroupSnapshot((*now.states, group(volume("x", ON_A, ON_B))), now.disks)
     assert is_being_changed(left_over, changing) and not is_behind(left_over, changing)
     assert not is_being_changed(mapped(), changing), "a command that has died must not keep other nodes' maps back"

@@ -12,18 +12,18 @@ from lab_node import MOMENTS, OTHER, SAN, SECOND, B, run, turn
 from lab_view import View
 from lab_volumes import Shared, X, resource
 
-from enforcer.cluster.pacemaker.pacemaker_caller import NOBODY, Caller
-from enforcer.cluster.view import Opinion, Stance
+from enforcer.cluster.pacemaker.pacemaker_caller import UNKNOWN_CALLER, PacemakerCaller
+from enforcer.cluster.view import Opinion, OpinionKind
 from enforcer.daemon.leases.release import release_notices
 from enforcer.daemon.lvm import groups, upkeep, volume_changes
 from enforcer.daemon.requests import callers, default_wait
 from enforcer.daemon.requests.stages import consent
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.disks.volumes import METADATA, WISHES, inside
+from enforcer.model.disks.volumes import METADATA, WISHES, child_resource
 from enforcer.storage.guests import qemu
 
 AGENT = 4711
-STARTING = Opinion(Stance.VOUCHES, "vg is starting here by the cluster", resource="vg", is_for_agent=True)
+STARTING = Opinion(OpinionKind.VOUCHES, "vg is starting here by the cluster", resource="vg", is_for_agent=True)
 
 
 class Start(Shared):
@@ -33,18 +33,18 @@ class Start(Shared):
         court.view = View([STARTING])
         super().__init__(court, monkeypatch)
         self.written["x"] = 100, 8
-        self.store, self.caller, self.alive = self.node.store, Caller("vg", "start", pid=AGENT), {AGENT}
-        monkeypatch.setattr(groups.Groups, "on", lambda _, asked, *__, **___: self._seen(asked))
-        monkeypatch.setattr(consent, "caller", lambda _tid: self.caller)
-        monkeypatch.setattr(callers, "runs", lambda _tid, program: program.endswith("/lvm"))
+        self.store, self.caller, self.alive = self.node.store, PacemakerCaller("vg", "start", pid=AGENT), {AGENT}
+        monkeypatch.setattr(groups.GroupReader, "read_group", lambda _, asked, *__, **___: self._seen(asked))
+        monkeypatch.setattr(consent, "identify_caller", lambda _tid: self.caller)
+        monkeypatch.setattr(callers, "runs_program", lambda _tid, program: program.endswith("/lvm"))
         monkeypatch.setattr(qemu, "command_line", lambda _pid: ["vgchange", "-y", "--systemid", "node-1", "vg"])
-        monkeypatch.setattr(upkeep, "running", lambda pid: "LVM-activate" if pid in self.alive else None)
+        monkeypatch.setattr(upkeep, "process_name", lambda pid: "LVM-activate" if pid in self.alive else None)
         monkeypatch.setattr(upkeep, "POLL_S", 0)
 
     async def change(self):
         """A command opens the disk, and ends."""
         verdict = await self.open(SECOND)
-        self.node.leases.taking.permit_over(entry().number)
+        self.node.leases.taking.end_permit(entry().number)
         await self.settle()
         return verdict
 
@@ -57,7 +57,7 @@ class Start(Shared):
         await self.node.leases.releases.release_unused()
 
     def covers_the_volume(self):
-        return self.node.leases.covered(self.node.there[X])
+        return self.node.leases.is_covered(self.node.there[X])
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_a_start_that_loads_no_table_keeps_the_disk_no_longer_than_its_agent_run
     async def scenario():
         await start.change()
         assert B in start.store.ours()
-        await start.end()
+        await start.stop()
         assert not start.store.ours()
 
     run(scenario())
@@ -98,7 +98,7 @@ def test_the_next_daemon_knows_that_the_lease_covers_the_volumes(start):
         start.node.count(X, uses=1)
         assert start.covers_the_volume()
         start.node.build()
-        await start.node.leases.take_up()
+        await start.node.leases.adopt_with_facts()
         assert start.covers_the_volume()
 
     run(scenario())
@@ -112,17 +112,17 @@ def test_a_map_from_before_the_start_is_still_compared_with_the_group_also_by_th
         assert not start.covers_the_volume()
         start.node.count(SECOND, uses=1)
         start.node.build()
-        await start.node.leases.take_up()
+        await start.node.leases.adopt_with_facts()
         await start.settle()
         assert not start.covers_the_volume()
-        start.caller, start.court.view.opinions = NOBODY, [Opinion(Stance.NO_OBJECTION, "")]
+        start.caller, start.court.view.opinions = UNKNOWN_CALLER, [Opinion(OpinionKind.NO_OBJECTION, "")]
         assert refuses(await start.open(X, number=6))
 
     run(scenario())
 
 
-def test_no_note_says_that_the_disk_is_let_go_while_the_agent_keeps_it(start, monkeypatch):
-    monkeypatch.setattr(release_notices, "_LOOK_S", 0)
+def test_no_note_says_that_the_disk_is_released_while_the_agent_keeps_it(start, monkeypatch):
+    monkeypatch.setattr(release_notices, "_CHECK_S", 0)
 
     async def notes():
         await asyncio.sleep(0.05)
@@ -130,8 +130,8 @@ def test_no_note_says_that_the_disk_is_let_go_while_the_agent_keeps_it(start, mo
 
     async def scenario():
         await start.change()
-        holder = release_notices.LettingGo(start.node.devices, start.node.leases, start.volumes.wishes)
-        holder._use_ended(SECOND)
+        holder = release_notices.ReleaseNotices(start.node.devices, start.node.leases, start.volumes.wishes)
+        holder._on_use_ended(SECOND)
         task = asyncio.create_task(holder.run())
         assert not await notes()
         start.alive.clear()
@@ -144,26 +144,26 @@ def test_no_note_says_that_the_disk_is_let_go_while_the_agent_keeps_it(start, mo
 @pytest.mark.parametrize(
     ("caller", "opinion"),
     [
-        (Caller("vg", "stop", pid=AGENT), STARTING),
-        (Caller(by_hand=True), STARTING),
-        (Caller("vg", "start", pid=AGENT), replace(STARTING, by_volume=True)),
-        (Caller("other", "start", pid=AGENT), replace(STARTING, stance=Stance.NO_OBJECTION)),
+        (PacemakerCaller("vg", "stop", pid=AGENT), STARTING),
+        (PacemakerCaller(by_hand=True), STARTING),
+        (PacemakerCaller("vg", "start", pid=AGENT), replace(STARTING, by_volume=True)),
+        (PacemakerCaller("other", "start", pid=AGENT), replace(STARTING, kind=OpinionKind.NO_OBJECTION)),
     ],
     ids=["a stop", "by hand", "under lvmlockd", "another resource"],
 )
-def test_any_other_command_takes_only_the_metadata_and_gives_it_back(start, caller, opinion):
+def test_any_other_command_takes_only_the_metadata_and_releases_it(start, caller, opinion):
     start.caller, start.court.view.opinions = caller, [opinion]
 
     async def scenario():
         assert (await start.open(SECOND)).token
-        assert inside(B, METADATA) in start.store.ours() and B not in start.store.ours()
+        assert child_resource(B, METADATA) in start.store.ours() and B not in start.store.ours()
         await start.settle()
         assert not start.store.ours()
 
     run(scenario())
 
 
-@pytest.mark.parametrize("held", [B, inside(B, METADATA)], ids=["the disk", "the metadata"])
+@pytest.mark.parametrize("held", [B, child_resource(B, METADATA)], ids=["the disk", "the metadata"])
 def test_a_start_under_a_rule_without_a_wait_still_waits_for_the_release_after_the_stop(start, monkeypatch, held):
     for name, value in MOMENTS.items():
         monkeypatch.setattr(default_wait, name, value)
@@ -184,6 +184,6 @@ def test_a_start_under_a_rule_without_a_wait_still_waits_for_the_release_after_t
 @pytest.mark.parametrize("disk", [B, ResourceId("wwn-other")], ids=["this name", "another name"])
 def test_a_start_is_refused_while_another_node_has_a_volume(start, disk):
     start.court.view.opinions = [replace(STARTING, is_for_agent=False)]  # so it does not wait
-    start.store.hold(inside(disk, resource("x").path[-1]), extents=((100, 8),))
+    start.store.hold(child_resource(disk, resource("x").path[-1]), extents=((100, 8),))
     verdict = run(start.change())
     assert refuses(verdict) and OTHER.node in verdict.reason and not start.store.ours()

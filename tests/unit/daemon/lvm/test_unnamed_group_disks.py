@@ -13,7 +13,7 @@ from lab_volumes import GROUP, Shared, X, linear, resource, volume
 
 from enforcer.daemon.lvm.old_maps import OldMaps
 from enforcer.daemon.lvm.unguarded_disks import UnguardedDisks
-from enforcer.health.own import of_status
+from enforcer.health.own import node_findings
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Effect
@@ -213,11 +213,13 @@ def watch(vg):
     """Return a function that makes the regular look, and lists the subjects of the finding."""
     node, parts = vg.node, vg.parts
     unguarded = UnguardedDisks(node.devices, node.current)
-    maps = OldMaps(node.devices.catalogue, parts.maps, parts.groups, node.leases.uses, lambda *_: None, unguarded.hear)
+    maps = OldMaps(
+        node.devices.catalogue, parts.maps, parts.groups, node.leases.uses, lambda *_: None, unguarded.on_groups
+    )
 
     def subjects():
-        run(maps.look())
-        return [each.subject for each in of_status(unguarded.status()) if each.code == "group-disk-unguarded"]
+        run(maps.compare_all())
+        return [each.subject for each in node_findings(unguarded.status()) if each.code == "group-disk-unguarded"]
 
     return subjects
 

@@ -44,7 +44,7 @@ def test_a_disk_that_cannot_be_read_is_not_taken_for_one_without_a_group(
     disks.fail(Does.MARKS, DISK, errno.EIO)
     with pytest.raises(OSError, match="Input/output"):
         run(group_of(disks, DISK))
-    monkeypatch.setattr(volume_groups, "LABEL", replace(volume_groups.LABEL, within_s=0.1))
+    monkeypatch.setattr(volume_groups, "LABEL_WAIT", replace(volume_groups.LABEL_WAIT, within_s=0.1))
     answers = disks.hang(Does.MARKS, DISK)
 
     async def scenario() -> None:

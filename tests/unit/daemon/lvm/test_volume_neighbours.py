@@ -36,7 +36,7 @@ def test_cached_blocks_go_when_another_node_releases_one_volume_of_a_joint_grant
     run(scenario())
 
 
-def test_a_lost_release_makes_way_for_the_grant_of_a_neighbour(node: Node) -> None:
+def test_a_lost_release_yields_to_the_grant_of_a_neighbour(node: Node) -> None:
     turn = asyncio.Lock()
 
     async def one_at_a_time(call: str) -> None:
@@ -73,7 +73,7 @@ def test_one_failed_read_of_the_disk_refuses_only_one_use_of_a_joint_grant(node:
     async def scenario() -> None:
         both = volumes(node)
         node.disks.first[Does.MARKS, SECOND] = fails_once
-        async with node.leases._turns.of([B]):
+        async with node.leases._locks.lock([B]):
             asking = [asyncio.create_task(node.leases.acquire(x, x.dev.minor, {}, budget_s=LONG_S)) for x in both]
             await asyncio.sleep(0)
         outcomes = await asyncio.gather(*asking)

@@ -10,14 +10,14 @@ import pytest
 from lab_events import Mounting
 from lab_node import ME, A, B, Node, run
 
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.lease import NodeRecord
 
 
 @pytest.fixture
 def cluster(node: Node) -> ClusterMounts:
-    return ClusterMounts(ME, node.store, Mounting(node).mounts, StoreState())
+    return ClusterMounts(ME, node.store, Mounting(node).mounts, StoreHealth())
 
 
 def _takes(node: Node, **facts: str) -> None:
@@ -62,7 +62,7 @@ def test_a_silent_store_leaves_what_is_mounted_here(node: Node) -> None:
         await mounting.mount(0xA)
         node.store.hold(A)
         node.store.out_of_reach = True
-        told = await _told(ClusterMounts(ME, node.store, mounting.mounts, StoreState()))
+        told = await _told(ClusterMounts(ME, node.store, mounting.mounts, StoreHealth()))
         assert [each["node"] for each in told["nodes"]] == ["node-1"] and "did not answer" in told["trouble"]
         assert [mount["targets"] for mount in told["nodes"][0]["mounts"]] == [["/srv/db"]]
 

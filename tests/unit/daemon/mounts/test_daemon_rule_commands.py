@@ -14,7 +14,7 @@ from lab_waiting import LONG_S, pass_s, until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.mounts import rule_commands
-from enforcer.daemon.mounts.rule_commands import AT_ONCE, RuleCommands
+from enforcer.daemon.mounts.rule_commands import QUEUE_COUNT, RuleCommands
 from enforcer.model.events import GONE, MOUNTED
 from enforcer.model.mounted import GuardedMount
 from enforcer.policy.rules import Policy
@@ -58,7 +58,7 @@ def site(tmp_path: Path) -> Site:
 def test_a_command_gets_names_as_single_arguments_and_the_event_as_json(site: Site) -> None:
     async def scenario() -> None:
         tell = site.daemon('cat >event; printf "%s\\n" "$#" "$@" >new; mv new told', "{event}", "{target}", "{device}")
-        tell.hear(MOUNTED, replace(DB, targets=(HOSTILE,)))
+        tell.on_mount_event(MOUNTED, replace(DB, targets=(HOSTILE,)))
         await until(site.lines)
         assert site.lines() == ["3", "mounted", HOSTILE, "/dev/sdb"]
         told = json.loads((site.where / "event").read_text())
@@ -70,8 +70,8 @@ def test_a_command_gets_names_as_single_arguments_and_the_event_as_json(site: Si
 def test_the_mount_point_is_known_at_the_end_also_after_a_lazy_umount(site: Site) -> None:
     async def scenario() -> None:
         tell = site.daemon('echo "$1 $2" >>told', "{event}", "{target}")
-        tell.hear(MOUNTED, DB)
-        tell.hear(GONE, replace(DB, targets=()))
+        tell.on_mount_event(MOUNTED, DB)
+        tell.on_mount_event(GONE, replace(DB, targets=()))
         await until(lambda: len(site.lines()) == 2)
         assert site.lines() == ["mounted /srv/db", "gone /srv/db"], "in the order of the events"
 
@@ -82,7 +82,7 @@ def test_a_rule_that_names_none_runs_none(site: Site) -> None:
     async def scenario() -> None:
         tell = site.daemon("echo >>told")
         for rule in ("other", ""):
-            tell.hear(MOUNTED, replace(DB, rule=rule))
+            tell.on_mount_event(MOUNTED, replace(DB, rule=rule))
         assert not tell._working
 
     run(scenario())
@@ -90,7 +90,7 @@ def test_a_rule_that_names_none_runs_none(site: Site) -> None:
 
 def test_a_command_that_fails_is_recorded_without_its_output(site: Site) -> None:
     async def scenario() -> None:
-        site.daemon("echo no such export >&2; exit 3").hear(GONE, DB)
+        site.daemon("echo no such export >&2; exit 3").on_mount_event(GONE, DB)
         await until(lambda: site.failures)
         assert site.failures == [f"rule san, sdb is gone: {site.where}/tell: exit code 3"]
 
@@ -99,7 +99,7 @@ def test_a_command_that_fails_is_recorded_without_its_output(site: Site) -> None
 
 def test_a_program_that_others_can_change_is_not_run(site: Site) -> None:
     async def scenario() -> None:
-        site.daemon("echo >>told", mode=0o777).hear(MOUNTED, DB)
+        site.daemon("echo >>told", mode=0o777).on_mount_event(MOUNTED, DB)
         await until(lambda: site.failures)
         assert "can be changed by users other than root" in site.failures[0] and not site.lines()
 
@@ -109,7 +109,7 @@ def test_a_program_that_others_can_change_is_not_run(site: Site) -> None:
 def test_a_command_without_end_is_killed_with_what_it_started(site: Site) -> None:
     async def scenario() -> None:
         pass_s(0)
-        site.daemon("sleep 177 & echo $! >new; mv new told; wait").hear(MOUNTED, DB)
+        site.daemon("sleep 177 & echo $! >new; mv new told; wait").on_mount_event(MOUNTED, DB)
         await until(site.lines)
         while not site.failures:  # the command may have written before the daemon began to count its time
             pass_s(LONG_S)
@@ -122,7 +122,7 @@ def test_a_command_without_end_is_killed_with_what_it_started(site: Site) -> Non
 
 def test_what_a_command_leaves_behind_ends_with_it(site: Site) -> None:
     async def scenario() -> None:
-        site.daemon("sleep 177 >/dev/null 2>&1 & echo $! >new; mv new told").hear(MOUNTED, DB)
+        site.daemon("sleep 177 >/dev/null 2>&1 & echo $! >new; mv new told").on_mount_event(MOUNTED, DB)
         await until(site.lines)
         await until(lambda: _ended(site.lines()[0]))
 
@@ -137,17 +137,17 @@ def _ended(pid: str) -> bool:
         return True
 
 
-def test_a_storm_of_events_runs_a_few_at_a_time_and_tells_what_was_dropped(
+def test_a_storm_of_events_runs_a_few_at_a_time_and_reports_what_was_dropped(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rule_commands, "MOST_WAITING", 20)
+    monkeypatch.setattr(rule_commands, "MAX_WAITING", 20)
 
     async def scenario() -> None:
         tell = site.daemon("echo $$ >>told; while ! test -e go; do sleep 0.01; done")
         for number in range(50):
-            tell.hear(MOUNTED, replace(DB, dev=f"8:{number}", id=str(number)))
-        await until(lambda: len(site.lines()) == AT_ONCE)
-        assert len(tell._working) == AT_ONCE
+            tell.on_mount_event(MOUNTED, replace(DB, dev=f"8:{number}", id=str(number)))
+        await until(lambda: len(site.lines()) == QUEUE_COUNT)
+        assert len(tell._working) == QUEUE_COUNT
         (site.where / "go").touch()
         await until(lambda: not tell._working)
         assert len(site.lines()) == 20

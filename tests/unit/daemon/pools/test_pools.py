@@ -12,7 +12,7 @@ from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_pool_site import ADD_NEW_DISK, BOOKS, MIRROR, TANK, THIRD, C, Site
 from lab_reserving import story
 
-from enforcer.daemon.leases.release.shutdown import give_back
+from enforcer.daemon.leases.release.shutdown import release_at_shutdown
 from enforcer.daemon.reservations import pool_evictions
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, Op
@@ -21,7 +21,7 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.intent import Effect
 from enforcer.storage.pools import md
-from enforcer.storage.pools.zfs import Command, Config
+from enforcer.storage.pools.zfs import ZfsCommand, ZfsConfig
 from tools.rig.disks import Does
 
 
@@ -54,7 +54,7 @@ async def test_a_raw_open_needs_no_pool_and_admits_no_driver(s):
 
 
 @story
-async def test_a_label_that_changes_before_the_grant_is_not_believed(s):
+async def test_a_label_that_changes_before_the_grant_is_not_trusted(s):
     s.elsewhere(BOOKS)
 
     async def relabel(_call):
@@ -85,10 +85,10 @@ async def test_a_rule_switches_the_lease_of_the_pool_off(s):
 
 
 @story
-async def test_an_array_keeps_its_lease_while_it_runs_and_gives_it_back_last(s):
+async def test_an_array_keeps_its_lease_while_it_runs_and_releases_it_last(s):
     s.label(BOOKS, DISK, SECOND)
     await s.asks(DISK)
-    await s.watch.look()
+    await s.watch.scan()
     await s.node.leases.releases.release_unused()
     assert set(s.store.ours()) == {A, BOOKS.resource}, "mdadm is still at work"
     await s.asks(SECOND)
@@ -113,7 +113,7 @@ async def test_a_wiped_member_with_another_use_does_not_keep_the_array(s):
 
 
 @story
-async def test_a_look_that_fails_frees_nothing(s, monkeypatch):
+async def test_a_scan_that_fails_frees_nothing(s, monkeypatch):
     s.label(BOOKS, SECOND)
     await s.asks(SECOND)
 
@@ -155,7 +155,7 @@ async def test_an_import_takes_the_labelled_disks_and_does_without_a_busy_spare(
     s.node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
     s.store.hold(C)
     assert (await s.asks(THIRD, "zpool", flags=AskFlag.READ_ONLY | AskFlag.EXCLUSIVE)).commands_only
-    verdict = await s.zfs(Command.IMPORT, replace(MIRROR, auxiliary=(b"/dev/c",)))
+    verdict = await s.zfs(ZfsCommand.IMPORT, replace(MIRROR, auxiliary=(b"/dev/c",)))
     assert verdict.effect is Effect.PERMIT
     assert set(s.store.ours()) == {A, TANK.resource}
     assert s.recorded == [(DISK, Effect.PERMIT), (THIRD, Effect.REFUSE)]
@@ -172,7 +172,7 @@ async def test_the_refusal_of_a_spare_names_the_step_that_was_slow(s, monkeypatc
     s.node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
     s.store.during = slowly
     s.store.out_of_reach = True
-    await s.zfs(Command.IMPORT, Config(TANK, auxiliary=(b"/dev/c",)))
+    await s.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, auxiliary=(b"/dev/c",)))
     refusal = s.last_recorded
     assert refuses(refusal) and (refusal.waited and refusal.waited.step) == ("the lease store" if named else None)
     assert refusal.reason.endswith(" s for the lease store") == in_reason
@@ -182,19 +182,19 @@ async def test_the_refusal_of_a_spare_names_the_step_that_was_slow(s, monkeypatc
 async def test_an_import_is_refused_if_another_node_has_one_of_its_disks(s):
     s.label(TANK, DISK, SECOND)
     s.store.hold(B)
-    assert refuses(await s.zfs(Command.TRYIMPORT))
+    assert refuses(await s.zfs(ZfsCommand.TRYIMPORT))
     assert await s.settles() == set()
 
 
 @story
 async def test_an_imported_pool_keeps_its_closed_disks_also_over_a_restart(s):
     s.label(TANK, DISK, SECOND)
-    await s.zfs(Command.IMPORT)
+    await s.zfs(ZfsCommand.IMPORT)
     s.imported = {b"tank": MIRROR}
     assert await s.settles() == {A, B, TANK.resource}
     s.node.build()
     s.start()
-    await s.node.leases.take_up()
+    await s.node.leases.adopt_with_facts()
     await s.node.leases.releases.release_unused()
     assert await s.settles() == {A, B, TANK.resource}
     s.imported = {b"tank": replace(MIRROR, disks=(b"/dev/a",))}
@@ -207,7 +207,7 @@ async def test_an_imported_pool_keeps_its_closed_disks_also_over_a_restart(s):
 async def test_a_pool_takes_a_disk_back_unless_it_is_suspended_without_its_lease(s, suspended):
     s.label(TANK, DISK, SECOND)
     s.imported, s.suspended = {b"tank": MIRROR}, suspended
-    assert (await s.zfs(Command.CLEAR, Config())).effect is Effect.PERMIT
+    assert (await s.zfs(ZfsCommand.CLEAR, ZfsConfig())).effect is Effect.PERMIT
     assert s.admitted() == (set() if suspended else {DISK, SECOND})
     assert refuses(await s.asks(DISK, "zpool", flags=AskFlag.READ_ONLY | AskFlag.EXCLUSIVE)) == suspended
 
@@ -223,13 +223,13 @@ async def test_no_lease_goes_while_the_guard_would_let_zfs_reopen_its_disk(s):
 
 @pytest.mark.parametrize("runs", [False, True])
 @story
-async def test_a_daemon_that_ends_gives_back_only_the_pool_that_was_exported(s, runs):
+async def test_a_daemon_that_ends_releases_only_the_pool_that_was_exported(s, runs):
     s.label(TANK, DISK, SECOND)
-    await s.zfs(Command.IMPORT)
+    await s.zfs(ZfsCommand.IMPORT)
     s.imported = {b"tank": MIRROR}
     await s.settles()
     s.imported = s.imported if runs else {}
-    left = await give_back(s.node.leases, s.node.devices, s.watch.look, s.watch.look)
+    left = await release_at_shutdown(s.node.leases, s.node.devices, s.watch.scan, s.watch.scan)
     assert set(left) == ({A, B, TANK.resource} if runs else set())
 
 
@@ -241,7 +241,7 @@ async def test_an_array_whose_labels_cannot_be_read_keeps_its_lease_over_a_resta
     s.in_md[SECOND] = BOOKS
     s.node.build()
     s.start()
-    await s.node.leases.take_up()
+    await s.node.leases.adopt_with_facts()
     s.node.disks.fail(Does.READ, SECOND)
     s.node.pass_s(60)
     assert await s.settles() == {B, BOOKS.resource}
@@ -256,7 +256,7 @@ async def test_the_round_evicts_nobody_and_ties_each_member_that_it_can(s, monke
     s.runs(DISK, SECOND)
     s.elsewhere(BOOKS)
     monkeypatch.setattr(pool_evictions, "evict", None)
-    monkeypatch.setattr(s.node.leases.paths, "against", None)
+    monkeypatch.setattr(s.node.leases.paths, "check", None)
     assert await s.settles() == {A, B, other.resource}
 
 
@@ -265,8 +265,8 @@ async def test_the_stale_path_of_another_pool_keeps_no_lease_and_refuses_no_impo
     s.label(TANK, DISK)
     s.node.disks.write(SECOND, ZFS_LIST_AT, SPARE)
     s.store.hold(B)
-    assert (await s.zfs(Command.IMPORT)).effect is Effect.PERMIT
-    local = {b"local": Config(Pool(PoolKind.ZFS, "8"), (b"/dev/a",))}
+    assert (await s.zfs(ZfsCommand.IMPORT)).effect is Effect.PERMIT
+    local = {b"local": ZfsConfig(Pool(PoolKind.ZFS, "8"), (b"/dev/a",))}
     s.imported = {b"tank": MIRROR} | local
     assert await s.settles() == {A, TANK.resource}
     s.imported = local
@@ -276,7 +276,7 @@ async def test_the_stale_path_of_another_pool_keeps_no_lease_and_refuses_no_impo
 @story
 async def test_a_rule_frees_the_lease_of_a_pool_that_runs(s):
     s.label(TANK, DISK, SECOND)
-    await s.zfs(Command.IMPORT)
+    await s.zfs(ZfsCommand.IMPORT)
     s.imported = {b"tank": MIRROR}
     await s.settles()
     s.court.rules(replace(SAN, pool_lease=False))
@@ -289,7 +289,7 @@ async def test_an_import_does_not_wait_for_a_spare(s):
     s.court.rules(replace(SAN, wait_s=15))
     s.node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
     s.store.hold(C)
-    await s.zfs(Command.IMPORT, Config(TANK, auxiliary=(b"/dev/c",)))
+    await s.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, auxiliary=(b"/dev/c",)))
     assert s.store.calls.count("acquire") == 1
 
 

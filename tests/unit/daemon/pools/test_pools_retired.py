@@ -15,7 +15,7 @@ from lab_reserving import story
 
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.storage.filesystems.companions import Companions
-from enforcer.storage.pools.zfs import Command, Config
+from enforcer.storage.pools.zfs import ZfsCommand, ZfsConfig
 from tools.rig.disks import Does
 from tools.rig.labels import BTRFS_AT, MD_AT, btrfs_label, md_label
 
@@ -107,7 +107,7 @@ async def test_a_zfs_pool_is_imported_beside_a_retired_disk_only_if_that_is_olde
     label_zfs(s, SECOND, 50)
     if not listed:
         assert refuses(await s.asks(RETIRED, "zpool"))
-    assert refuses(await s.zfs(Command.IMPORT, Config(TANK, (*listed, b"/dev/b")))) is not starts
+    assert refuses(await s.zfs(ZfsCommand.IMPORT, ZfsConfig(TANK, (*listed, b"/dev/b")))) is not starts
     assert A not in s.store.ours()
 
 

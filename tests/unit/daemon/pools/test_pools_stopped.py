@@ -38,7 +38,7 @@ async def test_a_new_start_is_checked_although_the_lease_of_the_pool_is_still_he
 
 
 @story
-async def test_a_second_try_reads_only_the_disk_that_was_in_the_way(s):
+async def test_a_second_try_reads_only_the_disk_that_blocked(s):
     s.label(BOOKS, DISK, SECOND)
     s.store.hold(A)
     s.store.hold(C)
@@ -97,8 +97,8 @@ async def test_a_daemon_that_starts_after_a_restore_reports_the_pools_that_run(s
 
     s.store.rebuilder = lambda: SimpleNamespace(report=report)
     client = LeaseClient(s.store, ME, lambda: None, multi_attached=None)
-    no_names = SimpleNamespace(doubt=str, held=tuple)
-    pools = partial(running_pools, s.watch.readings, s.node.disks)
+    no_names = SimpleNamespace(uncertainty=str, held=tuple)
+    pools = partial(running_pools, s.watch.reader, s.node.disks)
     await StoreRebuild(client, s.node.devices, s.node.leases, no_names, lambda *_: None, pools).report()
     named = {use.resource: pools_in(use.facts) for use in reports[0].uses}
     assert named == {B: [TANK], TANK.resource: [TANK], C: [BOOKS], BOOKS.resource: [BOOKS]}

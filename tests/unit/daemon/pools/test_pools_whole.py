@@ -12,7 +12,7 @@ from lab_node import A1, DISK, ME, OTHER, PART, SAN, SECOND, A, B, disk
 from lab_pool_site import ADD_NEW_DISK, BOOKS, TANK, THIRD, C, Site
 from lab_reserving import story
 
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.pools import refused_members
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.disks.pools import Pool, PoolKind
@@ -20,8 +20,8 @@ from enforcer.model.disks.resource import DevNum, Mode, ResourceId
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
 from enforcer.storage.filesystems.companions import Companions
-from enforcer.storage.pools.zfs import Command, Config
-from enforcer.stores.claims import Witness
+from enforcer.storage.pools.zfs import ZfsCommand, ZfsConfig
+from enforcer.stores.claims import NodeLiveness
 from tools.rig.disks import SIZE, Does
 from tools.rig.labels import BTRFS_AT, btrfs_label
 
@@ -37,7 +37,7 @@ def s(court, monkeypatch):
 async def restart(s):
     s.node.build()
     s.start()
-    await s.node.leases.take_up()
+    await s.node.leases.adopt_with_facts()
 
 
 @pytest.mark.parametrize("trouble", ["none", "restart", "unreadable"])
@@ -102,7 +102,7 @@ async def test_a_disk_that_cannot_be_read_here_is_a_member_if_its_lease_says_so(
 async def test_a_member_whose_lease_may_be_taken_over_blocks_nothing(s, liveness, monkeypatch):
     s.label(BOOKS, DISK, SECOND)
     s.store.hold(A, facts=NAMED)
-    monkeypatch.setattr(Witness, "liveness", lambda _, holder: liveness if holder == OTHER else Liveness.LIVE)
+    monkeypatch.setattr(NodeLiveness, "liveness", lambda _, holder: liveness if holder == OTHER else Liveness.LIVE)
     assert refuses(await s.asks(SECOND)) == (liveness in (Liveness.LIVE, Liveness.STRANDED))
 
 
@@ -115,7 +115,7 @@ async def test_a_snapshot_that_its_rule_exempts_blocks_nothing(s):
 
 
 @story
-async def test_a_pool_that_is_given_back_during_the_request_is_checked_too(s):
+async def test_a_pool_that_is_released_during_the_request_is_checked_too(s):
     s.label(BOOKS, DISK, SECOND)
     s.store.hold(A, facts=NAMED)
     s.elsewhere(BOOKS)
@@ -163,8 +163,8 @@ async def test_a_command_that_was_refused_a_member_gets_no_other_although_all_ar
 
 async def hands_over(s, pool):
     """A command that the kernel knows as refused gives the second disk alone to its driver."""
-    s.config = Config(TANK, (b"/dev/b",))
-    dev, tool, cmd = (SECOND, "mdadm", ADD_NEW_DISK) if pool is BOOKS else (None, "zpool", Command.IMPORT)
+    s.config = ZfsConfig(TANK, (b"/dev/b",))
+    dev, tool, cmd = (SECOND, "mdadm", ADD_NEW_DISK) if pool is BOOKS else (None, "zpool", ZfsCommand.IMPORT)
     return await s.asks(dev, tool, Op.POOL, cmd=cmd, flags=AskFlag.REFUSED_BEFORE)
 
 
@@ -242,7 +242,7 @@ def kernel_has_btrfs(s, *devices, missing=0):
 
 async def mounts(s):
     verdict = (await s.court.judging(mount(SECOND, fstype=b"btrfs")))[1]
-    s.node.leases.taking.permit_over(5)
+    s.node.leases.taking.end_permit(5)
     return verdict
 
 
@@ -260,7 +260,7 @@ async def test_a_btrfs_has_the_lease_of_the_whole_if_it_has_several_devices(s, d
 
 @pytest.mark.parametrize(("devices", "missing"), [((SECOND, THIRD), 0), ((SECOND,), 1)])
 @story
-async def test_a_btrfs_whose_grants_do_not_tell_its_members_gets_that_lease_and_keeps_it(s, devices, missing):
+async def test_a_btrfs_whose_grants_do_not_list_its_members_gets_that_lease_and_keeps_it(s, devices, missing):
     for dev in devices:
         await s.node.hold(s.node.there[dev])
     kernel_has_btrfs(s, *devices, missing=missing)
@@ -286,7 +286,7 @@ async def test_a_copy_of_a_btrfs_is_refused_until_its_rule_exempts_it(s):
 
 
 @story
-async def test_a_copy_that_is_mounted_already_goes_on_and_is_told(s):
+async def test_a_copy_that_is_mounted_already_goes_on_and_is_reported(s):
     make_btrfs(s, SECOND, THIRD)
     await s.node.hold(disk(SECOND, "sdb, sde", B, C))
     kernel_has_btrfs(s, SECOND, THIRD)
@@ -297,7 +297,7 @@ async def test_a_copy_that_is_mounted_already_goes_on_and_is_told(s):
 
 @story
 async def test_readers_of_a_btrfs_stay_readers(s):
-    await s.node.leases.acquire(disk(SECOND, "sdb, sde", B, C), 1, {}, budget_s=60, want=Want(Mode.PR))
+    await s.node.leases.acquire(disk(SECOND, "sdb, sde", B, C), 1, {}, budget_s=60, want=LeaseTerms(Mode.PR))
     kernel_has_btrfs(s, SECOND, THIRD)
     assert await s.settles() == {B, C} and s.store.records[B, ME.node].mode is Mode.PR
 

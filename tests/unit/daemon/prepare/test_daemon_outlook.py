@@ -9,25 +9,25 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.cluster.view import NoCluster, Opinion, Stance
+from enforcer.cluster.view import NoCluster, Opinion, OpinionKind
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.known import Known
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.daemon.prepare.outlook import Outlook
-from enforcer.daemon.prepare.preparation import Preparation
+from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.prepare.outlook import OutlookVerb
+from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.policy import parse
-from enforcer.policy.engine import NO_FACTS, Facts, Guarding
+from enforcer.policy.engine import NO_FACTS, DeviceGuard, PolicyFacts
 
 NULL = DevNum(1, 3)  # /dev/null stands for the disk
 DISK = Device(NULL, "sdx", (ResourceId("wwn-a"),), ("wwn-a",))
-AWAY = StoreState("no answer", adopted=True)
-GUARDED = Guarding(True)
+AWAY = StoreHealth("no answer", adopted=True)
+GUARDED = DeviceGuard(True)
 
 
 class Silent(NoCluster):
     async def opinion(self, use):
-        return Opinion(Stance.OBJECTS, "no quorum")
+        return Opinion(OpinionKind.OBJECTS, "no quorum")
 
 
 def rule(name: str, mode: str, device: str = "wwn-*", more: str = 'on = ["mount"]') -> str:
@@ -37,8 +37,8 @@ def rule(name: str, mode: str, device: str = "wwn-*", more: str = 'on = ["mount"
 def ask(place, rules, store, guarding, device="/dev/null", facts=NO_FACTS, **more):
     (place / "10-site.toml").write_text(rules)
     policy = CurrentPolicy(parse.load([str(place)]))
-    known = {NULL: Known(DISK, guarding, facts)} if guarding else {}
-    outlook = Outlook(policy, Preparation(policy, None, None, None), store, Silent(), lambda: known)
+    known = {NULL: KnownDevice(DISK, guarding, facts)} if guarding else {}
+    outlook = OutlookVerb(policy, MountPreparation(policy, None, None, None), store, Silent(), lambda: known)
     request = {"source": device, "device": device, "target": "/srv/db", "pid": os.getpid(), **more}
     return asyncio.run(outlook.answer(request))
 
@@ -47,10 +47,10 @@ def ask(place, rules, store, guarding, device="/dev/null", facts=NO_FACTS, **mor
     ("store", "guarding", "waits"),
     [
         (AWAY, GUARDED, True),
-        (StoreState(), GUARDED, True),
-        (StoreState(adopted=True), GUARDED, False),
-        (AWAY, Guarding(True, audit=True), False),
-        (AWAY, Guarding(False), False),
+        (StoreHealth(), GUARDED, True),
+        (StoreHealth(adopted=True), GUARDED, False),
+        (AWAY, DeviceGuard(True, audit=True), False),
+        (AWAY, DeviceGuard(False), False),
     ],
     ids=["away", "not asked yet", "there", "audit", "not guarded"],
 )
@@ -67,7 +67,7 @@ def test_an_absent_device_waits_by_the_rule_that_brings_it_or_else_by_any(tmp_pa
 
 @pytest.mark.parametrize("pending", [True, False])
 def test_an_absent_device_waits_without_a_rule_while_a_disk_awaits_its_claim(tmp_path: Path, pending: bool) -> None:
-    facts = Facts(unproven=True, pending=pending)
+    facts = PolicyFacts(unproven=True, pending=pending)
     assert bool(ask(tmp_path, "", AWAY, GUARDED, "/dev/pacemaker", facts)["waits_for"]) == pending
 
 
@@ -82,8 +82,8 @@ def test_a_rule_against_raw_writes_is_named(tmp_path: Path) -> None:
 
 
 def test_only_a_leased_line_that_asks_for_it_waits_for_the_cluster_manager(tmp_path: Path) -> None:
-    def waits_for(guarding: Guarding, **more: bool) -> object:
-        return ask(tmp_path, rule("san", "enforce"), StoreState(adopted=True), guarding, **more)["waits_for"]
+    def waits_for(guarding: DeviceGuard, **more: bool) -> object:
+        return ask(tmp_path, rule("san", "enforce"), StoreHealth(adopted=True), guarding, **more)["waits_for"]
 
     assert waits_for(GUARDED, manager=True) == "the cluster manager: no quorum"
-    assert waits_for(GUARDED) == waits_for(Guarding(False), manager=True) == ""
+    assert waits_for(GUARDED) == waits_for(DeviceGuard(False), manager=True) == ""

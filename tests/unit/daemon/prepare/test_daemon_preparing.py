@@ -17,7 +17,7 @@ from lab_daemon import Lab
 from lab_node import run
 from lab_waiting import until
 
-from enforcer.daemon.prepare.logins import Login
+from enforcer.daemon.prepare.logins import IscsiLogin
 
 ROOT = Path(__file__).resolve().parents[4]
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may have anything prepared")
@@ -112,7 +112,7 @@ def test_it_prints_the_warning_of_a_step(site: Site, monkeypatch: pytest.MonkeyP
     async def one_portal_is_down(*_: object, **__: object) -> list[str]:
         return [warning]
 
-    monkeypatch.setattr(Login, "go", one_portal_is_down)
+    monkeypatch.setattr(IscsiLogin, "run", one_portal_is_down)
     rule = RULE.format(where=site.where, mode="off").partition("prepare =")[0]
     (site.where / "policy.d/10-site.toml").write_text(f"{rule}prepare = {{ iscsi = 'iqn.2026-01.org.example:a' }}\n")
 
@@ -123,7 +123,7 @@ def test_it_prints_the_warning_of_a_step(site: Site, monkeypatch: pytest.MonkeyP
     play(site, scenario)
 
 
-def test_a_step_that_fails_is_told_and_nothing_is_mounted(site: Site) -> None:
+def test_a_step_that_fails_is_reported_and_nothing_is_mounted(site: Site) -> None:
     site.mode("enforce")
     site.program("one", "echo one")
     site.program("two", "echo no such portal >&2; false")
@@ -136,7 +136,7 @@ def test_a_step_that_fails_is_told_and_nothing_is_mounted(site: Site) -> None:
     play(site, scenario)
 
 
-def test_ctrl_c_takes_back_what_was_begun(site: Site) -> None:
+def test_ctrl_c_undoes_what_was_started(site: Site) -> None:
     site.program("one", "echo one")
     site.program("two", "echo two; sleep 1000")
 
@@ -152,7 +152,7 @@ def test_ctrl_c_takes_back_what_was_begun(site: Site) -> None:
 
 
 @pytest.mark.thorough
-def test_what_is_typed_wrong_is_told_at_once(site: Site) -> None:
+def test_what_is_typed_wrong_is_reported_at_once(site: Site) -> None:
     async def scenario() -> None:
         code, said = await site.says("/no/such/place")
         assert code == 1 and "not in fstab" in said and "DEVICE DIRECTORY" in said

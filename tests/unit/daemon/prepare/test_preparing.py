@@ -16,7 +16,7 @@ from lab_preparing import SOURCE, VOLUME, Site, play
 from lab_waiting import in_vain, until, wait_for
 
 from enforcer.daemon.prepare import commands, memory, preparation, runs
-from enforcer.daemon.prepare.commands import Commands
+from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import Request
 from enforcer.linux.processes.trusted_programs import PREPARING
@@ -50,7 +50,7 @@ def test_the_device_need_not_be_there_before(site: Site, monkeypatch: pytest.Mon
     play(site, scenario)
 
 
-def test_a_step_that_fails_has_the_others_taken_back_and_the_caller_reads_why(site: Site) -> None:
+def test_a_step_that_fails_has_the_others_undone_and_the_caller_reads_why(site: Site) -> None:
     site.rule(site.step("first"), site.step("second", "echo no route to the portal >&2; exit 3"), site.step("third"))
 
     async def scenario() -> None:
@@ -77,7 +77,7 @@ def test_callers_that_come_together_share_one_run(site: Site) -> None:
     assert site.journal == ["first"]
 
 
-def test_what_was_done_before_is_neither_done_again_nor_taken_back(site: Site) -> None:
+def test_what_was_done_before_is_neither_done_again_nor_undone(site: Site) -> None:
     site.rule(site.step("first", done="exit 0"), site.step("second", "exit 1"))
 
     async def scenario() -> None:
@@ -90,7 +90,7 @@ def test_what_was_done_before_is_neither_done_again_nor_taken_back(site: Site) -
 @pytest.mark.parametrize(
     ("more", "after_mount", "in_the_end"), [("", [], []), ("undo_after_use = true", [], ["undo first"])]
 )
-def test_it_is_taken_back_when_the_filesystem_is_gone_if_the_rule_says_so(
+def test_it_is_undone_when_the_filesystem_is_gone_if_the_rule_says_so(
     site: Site, more: str, after_mount: list[str], in_the_end: list[str]
 ) -> None:
     site.rule(site.step("first"), more=more)
@@ -106,7 +106,7 @@ def test_it_is_taken_back_when_the_filesystem_is_gone_if_the_rule_says_so(
     play(site, scenario)
 
 
-def test_it_is_taken_back_if_the_mount_itself_fails(site: Site) -> None:
+def test_it_is_undone_if_the_mount_itself_fails(site: Site) -> None:
     site.rule(site.step("first"))
 
     async def scenario() -> None:
@@ -184,10 +184,10 @@ def test_steps_stay_done_under_a_mount_that_was_left_to_the_kernel(site: Site, m
     play(site, scenario)
 
 
-def test_who_works_for_a_run_never_waits_for_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_that_works_for_a_run_never_waits_for_one(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would wait for itself."""
     site.rule(site.step("first"))
-    monkeypatch.setattr(callers, "works_for_a_step", lambda _unit, _tid: True)
+    monkeypatch.setattr(callers, "is_preparation_process", lambda _unit, _tid: True)
 
     async def scenario() -> None:
         assert (await site.mount()).effect is Effect.PERMIT
@@ -232,7 +232,7 @@ def test_names_stay_data(site: Site, name: str) -> None:
     assert (site.where / "told").read_bytes() == b"to=" + target + b"\0" + SOURCE
 
 
-def test_a_name_that_looks_like_an_option_is_told_to_no_program(site: Site) -> None:
+def test_a_name_that_looks_like_an_option_is_passed_to_no_program(site: Site) -> None:
     site.rule(site.step("first"), more='mode = "enforce"')
     policy = parse.parse(f'[[rule]]\nid = "n"\non = "mount"\nmatch = {{ fstype = "nfs" }}\nprepare = {site.step("x")}')
     site.court.rules(*policy.rules)
@@ -258,7 +258,7 @@ def test_the_volume_that_is_mounted_is_known_by_whichever_name(site: Site) -> No
     play(site, scenario)
 
 
-def test_a_step_that_needs_the_mount_point_says_who_tells_it(site: Site) -> None:
+def test_a_step_that_needs_the_mount_point_says_which_command_provides_it(site: Site) -> None:
     """fsconfig(2) does not."""
     site.rule(site.step("first"))
 
@@ -284,7 +284,7 @@ def test_a_step_that_is_ended_leaves_nothing_running(site: Site) -> None:
     program.chmod(0o755)
 
     async def scenario() -> None:
-        running = asyncio.create_task(Commands(scopes=False, failures=None).run((str(program),), 60))
+        running = asyncio.create_task(CommandRunner(scopes=False, failures=None).run((str(program),), 60))
         await until(child.exists)
         running.cancel()
         await asyncio.wait({running})
@@ -305,7 +305,7 @@ def test_a_program_that_others_may_change_is_not_run(site: Site) -> None:
     assert site.journal == []
 
 
-def test_the_next_daemon_takes_back_what_the_last_one_has_left(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_daemon_undoes_what_the_last_one_has_left(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.rule(site.step("first"), more="undo_after_use = true")
     monkeypatch.setattr(runs, "_CLOSE_S", 0.0)
 
@@ -316,7 +316,7 @@ def test_the_next_daemon_takes_back_what_the_last_one_has_left(site: Site, monke
     async def next_one(*, mounted: bool) -> None:
         site.in_use(mounted)
         site.start()
-        site.runs.take_up()
+        site.runs.restore()
         await asyncio.sleep(0.05)
         if mounted:
             assert site.journal == ["first"]
@@ -331,7 +331,7 @@ def test_the_next_daemon_takes_back_what_the_last_one_has_left(site: Site, monke
     run(next_one(mounted=False))
 
 
-def test_whoever_wants_it_no_more_ends_it_if_nobody_else_waits(site: Site) -> None:
+def test_a_caller_that_wants_it_no_more_ends_it_if_nobody_else_waits(site: Site) -> None:
     site.rule(site.step("first"), site.step("second", "sleep 1000"))
 
     async def scenario() -> None:
@@ -344,7 +344,7 @@ def test_whoever_wants_it_no_more_ends_it_if_nobody_else_waits(site: Site) -> No
     assert site.journal == ["first", "second", "undo second", "undo first"]
 
 
-def test_only_who_has_the_kernels_leave_to_mount_a_disk_counts(tmp_path: Path) -> None:
+def test_only_a_caller_with_the_privilege_to_mount_a_disk_counts(tmp_path: Path) -> None:
     task = tmp_path / "7"
     (task / "ns").mkdir(parents=True)
     (task / "ns/user").symlink_to("/proc/self/ns/user")
@@ -359,14 +359,14 @@ def test_only_who_has_the_kernels_leave_to_mount_a_disk_counts(tmp_path: Path) -
 
 def test_a_child_of_a_step_is_known_by_its_environment() -> None:
     async def scenario() -> None:
-        said = await Commands(scopes=False, failures=None).run(("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10)
+        said = await CommandRunner(scopes=False, failures=None).run(("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10)
         assert said.code == 0
 
     run(scenario())
-    assert PREPARING in commands._ENVIRONMENT and not callers.variable(os.getpid(), PREPARING)
+    assert PREPARING in commands._ENVIRONMENT and not callers.read_env(os.getpid(), PREPARING)
 
 
-def test_a_mount_without_steps_is_not_looked_at(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mount_without_steps_is_not_examined(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Most mounts."""
     site.court.rules()
     looked: list[Request] = []
@@ -374,5 +374,5 @@ def test_a_mount_without_steps_is_not_looked_at(site: Site, monkeypatch: pytest.
     async def find(request: Request) -> None:
         looked.append(request)
 
-    prepares = preparation.Preparation(site.court.node.current, site.runs, find, site.court.clearing)
-    assert run(prepares.before(Request.of(mount()))) is None and not looked
+    prepares = preparation.MountPreparation(site.court.node.current, site.runs, find, site.court.clearing)
+    assert run(prepares.before(Request.from_entry(mount()))) is None and not looked

@@ -16,7 +16,7 @@ from lab_waiting import until
 
 from enforcer.daemon.prepare import run as prepare_run
 from enforcer.daemon.prepare import runs, sessions
-from enforcer.daemon.prepare.commands import Commands
+from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.requests import callers
 from enforcer.linux.processes.trusted_programs import PREPARED_FOR
 from enforcer.model.disks.resource import DevNum
@@ -29,7 +29,7 @@ AFTER_USE = "undo_after_use = true"
 @pytest.mark.thorough
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("first", [0, 1])
-def test_what_two_volumes_share_is_taken_back_after_the_last_one(site: Site, first: int, restarted: bool) -> None:
+def test_what_two_volumes_share_is_undone_after_the_last_one(site: Site, first: int, restarted: bool) -> None:
     """As the iSCSI session of a volume group: without it, the other filesystem would lose its disk."""
     site.rule(site.session(), site.step("volume"), more=AFTER_USE)
 
@@ -43,7 +43,7 @@ def test_what_two_volumes_share_is_taken_back_after_the_last_one(site: Site, fir
             site.in_use()
             site.in_use(dev=WAL)
             site.start()
-            site.runs.take_up()
+            site.runs.restore()
         devices = [DevNum(8, 16), WAL]
         site.gone(devices[first])
         await until(lambda: site.journal[3:] == ["undo volume"])
@@ -121,7 +121,7 @@ def test_so_does_a_filesystem_without_a_device(site: Site, monkeypatch: pytest.M
     assert site.journal == ["tunnel"]
 
 
-def test_who_mounts_again_while_it_is_taken_back_has_it_done_again(site: Site) -> None:
+def test_a_caller_that_mounts_again_while_it_is_undone_has_it_done_again(site: Site) -> None:
     """As ``umount /srv/db; mount /srv/db``."""
     step = site.session()
     undo = site.where / "login.undo"
@@ -144,17 +144,17 @@ def test_who_mounts_again_while_it_is_taken_back_has_it_done_again(site: Site) -
 def test_enforcer_mount_and_the_mount_that_it_makes_share_one_run(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Although mount(8) names the device in another way, and fsconfig(2) tells no mount point."""
     site.rule(site.step("volume"), more=AFTER_USE)
-    monkeypatch.setattr(callers, "variable", lambda _tid, name: "client" if name == PREPARED_FOR else "")
+    monkeypatch.setattr(callers, "read_env", lambda _tid, name: "client" if name == PREPARED_FOR else "")
 
     async def scenario() -> None:
         hands = site.court.preparation()
         rule = hands.rule_for("/dev/mapper/vg-db", "/srv", "ext4")
         assert rule is not None
-        prepared = hands.by_hand("client", rule, "/dev/mapper/vg-db", "/srv")
+        prepared = hands.start_for_client("client", rule, "/dev/mapper/vg-db", "/srv")
         await until(lambda: prepared.ready)
         assert (await site.mount(1, target=b"")).effect is Effect.PERMIT
         site.ends(1)
-        hands.over("client", mounted=True)
+        hands.finish_for_client("client", mounted=True)
         await asyncio.sleep(0.2)
         assert site.journal == ["volume"]
         site.gone()
@@ -174,7 +174,7 @@ def test_long_names_that_begin_alike_are_two_mounts(site: Site) -> None:
     assert site.journal.count("volume") == 2
 
 
-def test_whoever_leaves_does_not_end_the_taking_back(site: Site) -> None:
+def test_a_caller_that_leaves_does_not_end_the_undo(site: Site) -> None:
     """As Ctrl-C just after a step has failed."""
     site.rule(site.step("first"), site.step("second", "exit 1"))
     undo = site.where / "second.undo"
@@ -190,7 +190,7 @@ def test_whoever_leaves_does_not_end_the_taking_back(site: Site) -> None:
     assert site.journal == ["first", "second", "undo second", "undo first"]
 
 
-def test_what_a_daemon_cannot_take_back_before_it_ends_is_left_to_the_next_one(
+def test_what_a_daemon_cannot_undo_before_it_ends_is_left_to_the_next_one(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runs, "_CLOSE_S", 0.1)
@@ -207,7 +207,7 @@ def test_what_a_daemon_cannot_take_back_before_it_ends_is_left_to_the_next_one(
     async def next_one() -> None:
         (site.where / "next").touch()
         site.start()
-        site.runs.take_up()
+        site.runs.restore()
         await until(lambda: site.journal[-1] == "undo first")
 
     run(ends())
@@ -221,7 +221,7 @@ def test_what_a_daemon_cannot_take_back_before_it_ends_is_left_to_the_next_one(
 def test_a_damaged_list_does_not_keep_the_daemon_from_its_start(site: Site, text: str) -> None:
     (site.where / "prepared.json").write_text(text)
     site.start()
-    site.runs.take_up()
+    site.runs.restore()
 
 
 def test_nobody_is_logged_out_of_a_target_whose_disk_somebody_uses(
@@ -241,9 +241,9 @@ def test_nobody_is_logged_out_of_a_target_whose_disk_somebody_uses(
     undo = prepare_run.Undo(f"iscsi {target}", ("touch", str(logout)), 10, True)
 
     async def taken_back() -> list[str]:
-        one = prepare_run.Run((), Commands(scopes=False, failures=None), site.runs)
+        one = prepare_run.PreparationRun((), CommandRunner(scopes=False, failures=None), site.runs)
         one.undos = [undo]
-        return await one.take_back()
+        return await one.roll_back()
 
     site.in_use(dev=partition)
     (trouble,) = run(taken_back())

@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from enforcer.daemon.prepare import logins, sessions
-from enforcer.daemon.prepare.commands import Commands, Ended
-from enforcer.daemon.prepare.run import Run
-from enforcer.daemon.prepare.runs import Runs
+from enforcer.daemon.prepare.commands import CommandResult, CommandRunner
+from enforcer.daemon.prepare.run import PreparationRun
+from enforcer.daemon.prepare.runs import PreparationRuns
 from enforcer.daemon.prepare.sessions import Portal
-from enforcer.daemon.prepare.work import work_of
-from enforcer.policy.steps import Step, StepKind
+from enforcer.daemon.prepare.work import commands_for
+from enforcer.policy.steps import PrepareStep, StepKind
 
 TARGET = "eui.02004567A425678D"
 ONE, OTHER_PORT, SIX, LOCAL = "192.0.2.1:3260", "192.0.2.1:3261", "[2001:db8::1]:3260", "127.0.0.1:3260"
 
 
-class Initiator(Commands):
+class Initiator(CommandRunner):
     """Answers as iscsiadm does, and keeps its sessions as sysfs does. ``codes``: of logins that fail."""
 
     def __init__(self, where: Path) -> None:
@@ -40,24 +40,26 @@ class Initiator(Commands):
         (session / "targetname").write_text(f"{TARGET}\n")
         (session / "state").write_text(f"{state}\n")
 
-    async def run(self, command: tuple[str, ...], within_s: float, **_: object) -> Ended:
+    async def run(self, command: tuple[str, ...], within_s: float, **_: object) -> CommandResult:
         if "--portal" not in command:
-            return Ended(0, "".join(f"{each},1 {TARGET}\n" for each in (ONE, OTHER_PORT, SIX, LOCAL)).encode())
+            return CommandResult(0, "".join(f"{each},1 {TARGET}\n" for each in (ONE, OTHER_PORT, SIX, LOCAL)).encode())
         *_words, target, _option, portal, verb = command
         assert target == TARGET
         self.done.append(f"{verb} {portal}")
         if verb == "--login" and portal not in self.codes:
             self.session(portal)
-        return Ended(self.codes.get(portal, 0), b"iscsiadm: no")
+        return CommandResult(self.codes.get(portal, 0), b"iscsiadm: no")
 
-    def there_and_back(self, portal: str = "", target: str = TARGET) -> Run:
-        async def play() -> Run:
-            work = work_of(Step(StepKind.ISCSI, (target,), 30, portal=portal), {})
-            run = Run(
-                [work], self, Runs(self.where, lambda *_: None, lambda _: False, commands=Commands(failures=None))
+    def there_and_back(self, portal: str = "", target: str = TARGET) -> PreparationRun:
+        async def play() -> PreparationRun:
+            work = commands_for(PrepareStep(StepKind.ISCSI, (target,), 30, portal=portal), {})
+            run = PreparationRun(
+                [work],
+                self,
+                PreparationRuns(self.where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
             )
-            await run.go()
-            assert await run.take_back() == []
+            await run.execute()
+            assert await run.roll_back() == []
             return run
 
         return asyncio.run(play())

@@ -14,13 +14,13 @@ OPTION = "--expand-environment"
 
 
 @pytest.mark.parametrize("knows", [True, False])
-def test_a_systemd_run_that_can_expand_is_told_not_to(
+def test_a_systemd_run_that_can_expand_is_instructed_not_to(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, knows: bool
 ) -> None:
     program = tmp_path / "systemd-run"
     program.write_text(f'#!/bin/sh\n[ "$1" = --help ] && echo "usage {OPTION * knows}" || echo "$@"\n')
     program.chmod(0o755)
     monkeypatch.setitem(commands._ENVIRONMENT, "PATH", str(tmp_path))
-    ended = asyncio.run(commands.Commands(scopes=True, failures=None).run(("/bin/true", "$HOME"), 60))
-    options, _, command = ended.heard.decode().partition(" -- ")
+    ended = asyncio.run(commands.CommandRunner(scopes=True, failures=None).run(("/bin/true", "$HOME"), 60))
+    options, _, command = ended.output.decode().partition(" -- ")
     assert (f"{OPTION}=no" in options, command) == (knows, "/bin/true $HOME\n")

@@ -12,7 +12,7 @@ from lab_node import run
 from lab_reconciling import Round
 from lab_waiting import HANG_S
 
-from enforcer.cluster.pacemaker.node_uses import Attribute, decode
+from enforcer.cluster.pacemaker.node_uses import NodeAttribute, decode
 from enforcer.daemon.reconcile import attribute_uses
 from enforcer.daemon.reconcile.attribute_uses import AttributeUses
 from enforcer.daemon.reconcile.own_uses import OwnUses
@@ -30,10 +30,10 @@ BELOW_DRBD = DevNum(8, 32)
 def published(node, tmp_path, mounted):
     """Return the uses of a node that has this device mounted, and whose DRBD has its disk open."""
     node.there.clear()
-    for device in node_of_two(Machine(tmp_path / "machine"), "DISK-1").ids().all():
+    for device in node_of_two(Machine(tmp_path / "machine"), "DISK-1").ids().resolve_all():
         node.add(device)
     node.used[mounted] = Usage(mounted_at=["/srv"])
-    node.tables.ledger.put(BELOW_DRBD.to_kernel(), abi.Ledger(uses=1))
+    node.tables.ledger.put(BELOW_DRBD.to_kernel(), abi.LedgerEntry(uses=1))
     turn = Round(node, tmp_path / "seen.json")
     turn.start()
     node.devices.other_nodes.alone = True
@@ -45,8 +45,8 @@ def published(node, tmp_path, mounted):
 
     async def scenario():
         await turn.go(2)
-        await uses.now(same_round=False)
-        return {str(use.resource) for use in await uses.now(same_round=False)}
+        await uses.scan(same_round=False)
+        return {str(use.resource) for use in await uses.scan(same_round=False)}
 
     return run(scenario())
 
@@ -59,7 +59,7 @@ def test_a_drbd_volume_in_use_is_published(node, tmp_path):
     assert "drbd-r0_0" in published(node, tmp_path, DRBD)
 
 
-class Attrd(Attribute):
+class Attrd(NodeAttribute):
     """It loses the first ``lost`` updates."""
 
     def __init__(self, lost=0):
@@ -93,14 +93,14 @@ def publishing(attrd, uses, story):
     asyncio.run(scenario())
 
 
-def test_the_end_of_a_use_is_told_before_the_next_round(monkeypatch):
+def test_the_end_of_a_use_is_reported_before_the_next_round(monkeypatch):
     monkeypatch.setattr(attribute_uses, "ROUND_S", 10 * HANG_S)
     attrd, uses = Attrd(), {USE}
 
     async def story(publisher):
         assert await attrd.updates.get() == {USE.resource}
         uses.clear()
-        publisher.hear(SimpleNamespace(kind=abi.EventKind.USE_END))
+        publisher.on_kernel_event(SimpleNamespace(kind=abi.EventKind.USE_END))
         assert await attrd.updates.get() == set()
 
     publishing(attrd, uses, story)

@@ -110,7 +110,7 @@ def test_each_later_activation_opens_no_disk_and_costs_no_more_than_the_first(fe
     assert [work for work in many.activations[1:] if work.opens or not work.within(few.activations[0])] == []
 
 
-def test_the_looks_after_a_burst_are_taken_together(few: Costs, many: Costs) -> None:
+def test_the_scans_after_a_burst_are_taken_together(few: Costs, many: Costs) -> None:
     growth = MANY // FEW
     assert many.looks.within(Work(sysfs=growth * few.looks.sysfs, opens=0, threads=growth // 4 * few.looks.threads))
 

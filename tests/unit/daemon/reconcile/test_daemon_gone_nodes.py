@@ -44,7 +44,7 @@ def survivor(store: Any, *looks: tuple[int, Liveness]) -> NodeVerbs:
     """A node that has looked at the store so many seconds after noon, and found the other one in that state."""
     verbs = NodeVerbs(ME, store, lambda *_: None, lambda: NOON + timedelta(seconds=store.after_s))
     for store.after_s, store.liveness in looks:
-        run(verbs.hear(run(store.leases())))
+        run(verbs.on_leases(run(store.leases())))
     return verbs
 
 
@@ -54,7 +54,7 @@ def last_heard(verbs: NodeVerbs) -> str:
 
 
 @pytest.mark.parametrize(("name", "lasts_s"), [("etcd", 30), ("kubernetes", 32), ("sanlock", 140)])
-def test_a_node_was_last_heard_when_it_died_and_not_when_its_session_ended(name: str, lasts_s: int) -> None:
+def test_a_node_was_last_seen_when_it_died_and_not_when_its_session_ended(name: str, lasts_s: int) -> None:
     looks = (lasts_s - 3, Liveness.LIVE), (lasts_s, Liveness.STRANDED), (900, Liveness.STRANDED)
     assert last_heard(survivor(Store(name, lasts_s), *looks)) == "2026-11-21T12:00:00Z"
 
@@ -71,7 +71,7 @@ def test_a_survivor_that_was_away_does_not_call_the_other_dead_for_all_that_time
     assert last_heard(survivor(Store(), (0, Liveness.LIVE), (3630, Liveness.STRANDED))) == "2026-11-21T13:00:00Z"
 
 
-def test_an_external_store_may_have_heard_it_until_it_called_it_gone() -> None:
+def test_an_external_store_may_have_seen_it_until_it_called_it_gone() -> None:
     looks = (27, Liveness.LIVE), (30, Liveness.STRANDED)
     assert last_heard(survivor(Store("external"), *looks)) == "2026-11-21T12:00:30Z"
 
@@ -107,5 +107,5 @@ def test_the_log_promises_a_takeover_only_if_this_node_silences_itself(lost, pro
     idle: Any = SimpleNamespace(known={}, now=SimpleNamespace(generation=1))
     parts: Any = SimpleNamespace(session=OwnSession(settings.load(file), idle), devices=idle, policy=idle)
     with caplog.at_level("INFO"):
-        service._tell(parts)
+        service._log_ready(parts)
     assert ("taken over within" in caplog.text) == promised

@@ -31,7 +31,7 @@ async def a_grant(node: Node) -> None:
 
 
 async def a_round_over_the_partition_tables(node: Node) -> None:
-    await node.leases.partitions.learn()
+    await node.leases.partitions.read_unknown()
 
 
 async def another_node_sees_one_more_lun(node: Node) -> None:
@@ -47,10 +47,10 @@ async def another_node_sees_all_luns(node: Node) -> None:
 async def a_uevent_for_every_disk(node: Node) -> None:
     threads: list[int] = []
     node.devices.scanner._identities.resolve = lambda dev: threads.append(threading.get_ident()) or node.resolve(dev)
-    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, looked_at=lambda _: None)) as hotplug:
+    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, on_scanned=lambda _: None)) as hotplug:
         task = asyncio.create_task(hotplug.run())
         for dev in node.there:
-            hotplug.look_soon(dev)
+            hotplug.schedule_scan(dev)
         await until(lambda: len(threads) >= len(node.there))
         task.cancel()
     assert threading.get_ident() not in threads
@@ -59,7 +59,7 @@ async def a_uevent_for_every_disk(node: Node) -> None:
 async def another_policy(node: Node) -> None:
     looked: list[DevNum] = []
     node.devices.scanner._identities.resolve = looked.append
-    await node.devices.classifier.judge_again()
+    await node.devices.classifier.reclassify()
     assert looked == []
 
 
@@ -68,7 +68,7 @@ async def lines(node: Node, luns: int, event: Event) -> int:
     for number in range(luns):
         dev = DevNum(240, number)
         node.add(disk(dev, f"sd{number}x", ResourceId(f"wwn-{number}")))
-        await node.devices.scanner.look_at([dev])
+        await node.devices.scanner.scan([dev])
         await node.hold(node.there[dev])
     await node.devices.classifier.set_seen_by({})
     found = 0

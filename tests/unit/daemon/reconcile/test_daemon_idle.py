@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 from lab_daemon import Lab
 
-from enforcer.daemon.assembly import put_together
+from enforcer.daemon.assembly import assemble
 from enforcer.daemon.lvm import groups, old_maps
 from enforcer.daemon.lvm.old_maps import OldMaps
-from enforcer.daemon.mounts.mounts import Mounts
+from enforcer.daemon.mounts.mounts import MountTracker
 from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTarget
@@ -40,9 +40,9 @@ CALLS = {
     asyncio.to_thread.__code__: "hand-overs",
     DictTable.get.__code__: "lookups",
     system.cached_stat.__code__: "files",
-    system._Search.run.__code__: "searches",
-    OldMaps._table.__code__: "tables",
-    groups.Groups.on.__code__: "groups",
+    system._SystemDeviceSearch.run.__code__: "searches",
+    OldMaps._read_table.__code__: "tables",
+    groups.GroupReader.read_group.__code__: "groups",
     old_maps.fits.__code__: "comparisons",
 }
 
@@ -61,7 +61,7 @@ def furnish(root: Path, volumes: int, patch: pytest.MonkeyPatch) -> None:
         return (DmTarget(0, 8, "linear", f"8:0 {8 * dev.minor}".encode()),)
 
     patch.setattr(dmtable, "all_targets", all_targets)
-    patch.setattr(groups, "_disk", lambda *_: groups._Disk(DISK, {}, (group,)))
+    patch.setattr(groups, "_read_physical_volume", lambda *_: groups._PhysicalVolume(DISK, {}, (group,)))
     patch.setattr(system, "filesystem_of", lambda _: system.DevNum(0, 1))
 
 
@@ -79,14 +79,14 @@ def work_of_a_round(where: Path, volumes: int) -> Counter[str]:
         parts[type(part)] = part
 
     async def one_round():
-        await parts[Reconciler].once()
+        await parts[Reconciler].run_once()
         await parts[OldMaps].look()
-        await parts[Mounts].look()
+        await parts[MountTracker].look()
 
     async def scenario():
         async with AsyncExitStack() as stack:
             start = replace(lab.how(), root=root, disks=Disks(root))
-            daemon = await put_together(start, lab.gate.in_force(), lab.tasks, stack)
+            daemon = await assemble(start, lab.gate.in_force(), lab.tasks, stack)
             assert sum(known.guarding.guarded for known in daemon.devices.known.values()) == volumes + 1
             while len(parts) < 3:  # noqa: ASYNC110, the loops begin within a few turns
                 await asyncio.sleep(0)
@@ -102,7 +102,7 @@ def work_of_a_round(where: Path, volumes: int) -> Counter[str]:
     (where / "policy.d/50-san.toml").write_text(POLICY)
     with pytest.MonkeyPatch.context() as patch:
         furnish(root, volumes, patch)
-        for kind in (Reconciler, OldMaps, Mounts):
+        for kind in (Reconciler, OldMaps, MountTracker):
             patch.setattr(kind, "run", keep)
         threading.setprofile(count)
         sys.setprofile(count)

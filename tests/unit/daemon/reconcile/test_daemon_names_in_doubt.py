@@ -13,12 +13,12 @@ from lab_node import ME, run, turn
 
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.named_leases import leases
-from enforcer.daemon.named_leases.leases import NamedLeases, Wish
+from enforcer.daemon.named_leases.leases import NamedLeaseRequest, NamedLeases
 from enforcer.daemon.reconcile.store_rebuild import StoreRebuild
 from enforcer.linux.processes import process
 from enforcer.model.lease_names import resource_of
 from enforcer.node import groups
-from enforcer.node.named import NAMED, Named, write_named
+from enforcer.node.named import NAMED, NamedLeaseEntry, write_named
 from enforcer.util.errors import EnforcerError, StoreStopped
 
 
@@ -40,7 +40,9 @@ def test_a_node_whose_list_of_names_is_damaged_does_not_report_to_a_restored_sto
 def test_a_lease_goes_only_if_its_process_is_known_to_have_ended(node, tmp_path, error, stays):
     async def scenario():
         token = node.store.hold(resource_of("job"), ME).token
-        write_named(tmp_path, [Named("job", token, pid=os.getpid(), began=process.stat(os.getpid()).start_ticks)])
+        write_named(
+            tmp_path, [NamedLeaseEntry("job", token, pid=os.getpid(), began=process.stat(os.getpid()).start_ticks)]
+        )
         with mock.patch.object(process, "stat", side_effect=OSError(error, os.strerror(error))):
             restored(node, tmp_path)
         await turn(50)
@@ -61,13 +63,13 @@ def test_a_caller_is_answered_while_the_command_of_a_lost_lease_cannot_be_killed
     async def scenario():
         nonlocal ended
         token = node.store.hold(resource_of("job"), ME).token
-        write_named(tmp_path, [Named("job", token, group=str(tmp_path / "removed by the revoker"))])
+        write_named(tmp_path, [NamedLeaseEntry("job", token, group=str(tmp_path / "removed by the revoker"))])
         names = restored(node, tmp_path)
         release = asyncio.create_task(names.release("job", token, within_s=60))
         await turn(5)
         async with asyncio.timeout(30):
             with pytest.raises(EnforcerError, match="its command was killed, and does not end"):
-                await names.acquire(Wish("job", mock.Mock()))
+                await names.acquire(NamedLeaseRequest("job", mock.Mock()))
         assert node.store.ours()
         ended = True
         assert await release and not node.store.ours()

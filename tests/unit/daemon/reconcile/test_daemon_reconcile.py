@@ -13,8 +13,8 @@ from lab_node import ME, OTHER, PART, SAN, SECOND, A, B, Node, Store, disk, run
 from lab_reconciling import Round
 from lab_waiting import HANG_S, in_vain
 
-from enforcer.daemon.leases.store_state import StoreState
-from enforcer.daemon.status.sections import of_store
+from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.status.sections import store_section
 from enforcer.keeper import watchdog_feeding
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file
@@ -39,7 +39,7 @@ def turn(node: Node, tmp_path: Path) -> Round:
 # -- what a store hears ------------------------------------------------------------------------------------------
 
 
-def test_a_store_that_wants_to_hears_of_leases_that_are_used(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interested_store_is_notified_of_leases_that_are_used(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[frozenset[ResourceId]] = []
 
     async def in_use(resources: frozenset[ResourceId]) -> None:
@@ -50,7 +50,7 @@ def test_a_store_that_wants_to_hears_of_leases_that_are_used(turn: Round, monkey
         turn.node.store.hold(B, ME)
         await turn.go()
         assert heard == [], "and no other store is asked"
-        monkeypatch.setattr(turn.node.store, "in_use", in_use, raising=False)
+        monkeypatch.setattr(turn.node.store, "notify_in_use", in_use, raising=False)
         turn.node.count(SECOND, uses=1)
         await turn.go()
 
@@ -86,7 +86,7 @@ def test_what_was_in_use_before_is_kept_until_a_scan_finds_nobody(turn: Round) -
     run(scenario())
 
 
-def test_the_lease_of_a_disk_that_was_pulled_out_is_given_back_after_its_last_use(turn: Round) -> None:
+def test_the_lease_of_a_disk_that_was_pulled_out_is_released_after_its_last_use(turn: Round) -> None:
     """It was mounted before anybody counted, and a program had it open too."""
 
     async def scenario() -> None:
@@ -101,7 +101,7 @@ def test_the_lease_of_a_disk_that_was_pulled_out_is_given_back_after_its_last_us
         assert B in node.store.ours()
         node.count(SECOND)
         node.used.clear()
-        node.leases.use_ended(SECOND)
+        node.leases.on_use_ended(SECOND)
         node.pass_s(20)
         await turn.go()
         await node.leases.releases.release_unused()
@@ -135,10 +135,10 @@ def test_a_left_over_count_without_a_lease_is_written_off_once_nobody_has_the_di
         node.opening()
         node.openers[SECOND] = 1
         await turn.go(2)
-        assert watchdog_feeding.used(node.tables)
+        assert watchdog_feeding.has_guarded_use(node.tables)
         node.openers.clear()
         await turn.go()
-        assert not watchdog_feeding.used(node.tables)
+        assert not watchdog_feeding.has_guarded_use(node.tables)
 
     run(scenario())
 
@@ -179,7 +179,7 @@ def test_a_use_that_comes_and_goes_is_not_seen_twice(turn: Round) -> None:
     run(scenario())
 
 
-def test_who_waits_or_was_refused_is_not_taken_for_a_use(turn: Round) -> None:
+def test_a_waiting_or_refused_caller_is_not_taken_for_a_use(turn: Round) -> None:
     async def scenario() -> None:
         turn.node.count(SECOND, uses=1, unpermitted=1)
         await turn.go(4)
@@ -228,7 +228,7 @@ def test_what_is_not_guarded_needs_no_lease(turn: Round) -> None:
     assert turn.node.store.ours() == {}
 
 
-def test_a_conflict_is_said_once(turn: Round) -> None:
+def test_a_conflict_is_reported_once(turn: Round) -> None:
     async def scenario() -> None:
         turn.node.store.hold(B)
         turn.node.used[SECOND] = MOUNTED
@@ -244,7 +244,7 @@ def test_a_conflict_is_said_once(turn: Round) -> None:
     run(scenario())
 
 
-def test_a_conflict_reaches_whoever_shows_it(turn: Round) -> None:
+def test_a_conflict_reaches_its_listener(turn: Round) -> None:
     async def scenario() -> None:
         turn.node.used[SECOND] = MOUNTED
         turn.start()
@@ -309,10 +309,10 @@ def test_of_two_nodes_that_publish_at_once_each_sees_the_other(turn: Round, monk
         if call == "publish":
             store.seen = (NEIGHBOUR,)
 
-    monkeypatch.setattr(store, "look", look, raising=False)
+    monkeypatch.setattr(store, "take_snapshot", look, raising=False)
     store.during = other_publishes
     run(turn.go())
-    assert turn.node.devices.other_nodes.seen() == {lun: frozenset({OTHER.node}) for lun in NEIGHBOUR.luns}
+    assert turn.node.devices.other_nodes.nodes_by_lun() == {lun: frozenset({OTHER.node}) for lun in NEIGHBOUR.luns}
 
 
 def test_what_a_node_saw_outlives_it(turn: Round) -> None:
@@ -332,7 +332,7 @@ def test_a_damaged_cache_makes_it_stricter(turn: Round, content: str) -> None:
     turn.cache.write_text(content)
     turn.node.policy, turn.node.sessions, turn.node.store.out_of_reach = Policy(), True, True
     run(turn.go())
-    assert turn.node.state(SECOND) is GuardState.FREE and turn.node.devices.other_nodes.seen_unknown()
+    assert turn.node.state(SECOND) is GuardState.FREE and turn.node.devices.other_nodes.is_visibility_unknown()
 
 
 # -- the store ---------------------------------------------------------------------------------------------------
@@ -343,17 +343,17 @@ def test_a_store_out_of_reach_raises_nothing_and_is_tried_again(turn: Round) -> 
         turn.node.store.out_of_reach = True
         turn.node.used[SECOND] = MOUNTED
         await turn.go(2)
-        assert turn.state == StoreState("the lease store did not answer", adopted=False)
+        assert turn.state == StoreHealth("the lease store did not answer", adopted=False)
         assert turn.node.state(SECOND) is GuardState.FREE
         turn.node.store.out_of_reach = False
         await turn.go()
-        assert turn.state == StoreState(adopted=True)
+        assert turn.state == StoreHealth(adopted=True)
         assert turn.node.state(SECOND) is GuardState.LIVE and turn.node.store.published
 
     run(scenario())
 
 
-def test_a_mistake_of_ours_ends_nothing(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_of_ours_ends_nothing(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async def fail() -> None:
             raise RuntimeError("a mistake")
@@ -363,7 +363,7 @@ def test_a_mistake_of_ours_ends_nothing(turn: Round, monkeypatch: pytest.MonkeyP
             await turn.go()
         turn.node.count(SECOND, uses=1)
         await turn.go(2)
-        assert turn.node.store.ours() and turn.state == StoreState(adopted=True)
+        assert turn.node.store.ours() and turn.state == StoreHealth(adopted=True)
 
     run(scenario())
 
@@ -384,7 +384,7 @@ def test_a_lease_that_was_lost_meanwhile_is_taken_again(turn: Round) -> None:
     run(scenario())
 
 
-def test_a_node_without_a_session_hears_that_it_was_taken_over(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_without_a_session_learns_that_it_was_taken_over(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
     """A boot that was confirmed fenced gets no session any more, so it can publish nothing; it reads what it lost."""
 
     async def scenario() -> None:
@@ -431,7 +431,7 @@ def test_leases_of_before_are_taken_up_once(turn: Round) -> None:
     run(scenario())
 
 
-def test_what_the_system_lives_on_is_found_anew(turn: Round) -> None:
+def test_what_the_system_lives_on_is_found_again(turn: Round) -> None:
     async def scenario() -> None:
         await turn.go()
         assert turn.node.state(SECOND) is GuardState.FREE
@@ -465,7 +465,7 @@ def test_a_slow_disk_for_what_others_see_holds_up_no_round(turn: Round, monkeypa
 @pytest.mark.parametrize(
     ("error", "missed"), [(SessionMissing("x"), True), (SessionEnded("x"), True), (StoreUnavailable(NO_SESSION), False)]
 )
-def test_the_class_of_an_error_tells_status_that_the_session_is_missing(
+def test_the_class_of_an_error_shows_status_that_the_session_is_missing(
     turn: Round, monkeypatch: pytest.MonkeyPatch, error: Exception, missed: bool
 ) -> None:
     async def fail(*_: object) -> None:
@@ -474,7 +474,7 @@ def test_the_class_of_an_error_tells_status_that_the_session_is_missing(
     def no_session() -> bool:
         return (
             "no_session"
-            in of_store(
+            in store_section(
                 turn.node.store, turn.state, turn.conflicts, keeper_runs=lambda: True, granted_ttl_s=lambda: None
             )["store"]
         )

@@ -27,7 +27,7 @@ def turn(node: Node, tmp_path: Path) -> Round:
     for dev, name in ((VDB, "vdb"), (VDC, "vdc")):
         machine.plain(name, str(dev), f"pci0/{name}", serial=SERIAL)
     node.there.clear()
-    for device in machine.ids().all():
+    for device in machine.ids().resolve_all():
         node.add(device)
     made = Round(node, tmp_path / "seen.json")
     made.start()
@@ -35,7 +35,7 @@ def turn(node: Node, tmp_path: Path) -> Round:
     return made
 
 
-def test_two_nodes_that_see_them_tell_each_other_and_neither_may_use_them_unasked(turn: Round) -> None:
+def test_two_nodes_that_see_them_notify_each_other_and_neither_may_use_them_unasked(turn: Round) -> None:
     async def scenario() -> None:
         await turn.go()
         assert turn.node.state(VDB) is GuardState.UNGUARDED, "one machine with such disks works as before"

@@ -22,7 +22,7 @@ class SlowLooks:
 
     def __init__(self, node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
         self.node, self.begun, self.over = node, 0, threading.Event()
-        monkeypatch.setattr(node.disks, "uses", self.uses)
+        monkeypatch.setattr(node.disks, "scan_uses", self.uses)
 
     def uses(self) -> dict[DevNum, Usage]:
         found = self.node.found()
@@ -47,24 +47,24 @@ async def slow_look(turn: Round, looks: SlowLooks) -> None:
     """One look that is only waited for in vain, and its end."""
     before = looks.begun
     looks.over.clear()
-    await in_vain(turn.uncounted.find(), lambda: looks.begun > before)
-    look = turn.uncounted._look
+    await in_vain(turn.uncounted.scan(), lambda: looks.begun > before)
+    look = turn.uncounted._scan_task
     assert look is not None
     looks.over.set()
     await until(look.done)
 
 
-def test_leases_are_given_back_once_one_look_has_ended(turn: Round, looks: SlowLooks) -> None:
+def test_leases_are_released_once_one_scan_has_ended(turn: Round, looks: SlowLooks) -> None:
     async def scenario() -> None:
         turn.node.openers[PART] = 1
         turn.start()
-        assert turn.node.devices.uses.used_uncounted([PART]), "nobody knows yet"
+        assert turn.node.devices.uses.has_uncounted_use([PART]), "nobody knows yet"
         await slow_look(turn, looks)
-        await turn.uncounted.find()
-        turn.uncounted.look_again()
+        await turn.uncounted.scan()
+        turn.uncounted.request_scan()
         await slow_look(turn, looks)
-        assert not turn.node.devices.uses.used_uncounted([PART]), "what has begun since is counted"
-        await turn.uncounted.find()
+        assert not turn.node.devices.uses.has_uncounted_use([PART]), "what has begun since is counted"
+        await turn.uncounted.scan()
 
     run(scenario())
 
@@ -74,15 +74,15 @@ def test_they_come_to_an_end(turn: Round, looks: SlowLooks) -> None:
         turn.node.used[SECOND] = MOUNTED
         turn.start()
         await slow_look(turn, looks)
-        await turn.uncounted.find()
-        assert not turn.uncounted.wanted and turn.node.devices.uses.used_uncounted([SECOND])
+        await turn.uncounted.scan()
+        assert not turn.uncounted.needs_scan and turn.node.devices.uses.has_uncounted_use([SECOND])
         await turn.go()
         assert set(turn.node.store.ours()) == {B}
 
     run(scenario())
 
 
-def test_a_mount_of_a_disk_that_went_during_a_look_is_no_use_of_the_next_disk_with_its_number(
+def test_a_mount_of_a_disk_that_went_during_a_scan_is_no_use_of_the_next_disk_with_its_number(
     turn: Round, looks: SlowLooks
 ) -> None:
     async def scenario() -> None:
@@ -92,11 +92,11 @@ def test_a_mount_of_a_disk_that_went_during_a_look_is_no_use_of_the_next_disk_wi
         await slow_look(turn, looks)
         del node.used[SECOND]
         node.devices.classifier.forget(SECOND)
-        while turn.uncounted.wanted:
-            await turn.uncounted.find()
+        while turn.uncounted.needs_scan:
+            await turn.uncounted.scan()
 
         node.add(device)
 
-        assert not node.devices.uses.used_uncounted([SECOND])
+        assert not node.devices.uses.has_uncounted_use([SECOND])
 
     run(scenario())

@@ -12,7 +12,7 @@ def test_it_sees_what_it_saw_and_each_disk_that_does_not_look_local(node, tmp_pa
     async def seen(record):
         node.store.seen = (record,)
         await turn.go()
-        return {*node.devices.other_nodes.seen()} & {"wwn-saw", "wwn-own", "wwn-san"}
+        return {*node.devices.other_nodes.nodes_by_lun()} & {"wwn-saw", "wwn-own", "wwn-san"}
 
     async def scenario():
         told = NodeRecord(OTHER, "digest", ("wwn-saw",), live=True)

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 from lab_node import SECOND, B, make_node, run, turn
 
-from enforcer.daemon.leases.disk_leases import DiskLeases
+from enforcer.daemon.leases.disk_leases import DiskLeaseSignal
 from enforcer.daemon.reconcile import mark_names
 from enforcer.daemon.reconcile.mark_names import MarkNames
-from enforcer.model.disks.disk_facts import ANY_LUN, Published, read
+from enforcer.model.disks.disk_facts import ANY_LUN, PublishedFacts, read
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import METADATA, VOLUME
 
-MINE = Published(frozenset({B.lun}))
+MINE = PublishedFacts(frozenset({B.lun}))
 IDLE = replace(MINE, unleased=frozenset())
 
 
@@ -42,10 +42,10 @@ class Publisher:
 
     def is_due_at_once(self, leased):
         async def wait():
-            disk_leases = DiskLeases()
+            disk_leases = DiskLeaseSignal()
             await self.node.hold(self.node.there[SECOND])
-            disk_leases.hear({leased: None}, [leased])
-            waiting = asyncio.create_task(self._names.until_due(disk_leases.next_change, 3600))
+            disk_leases.on_leases_changed({leased: None}, [leased])
+            waiting = asyncio.create_task(self._names.wait_until_due(disk_leases.next_change, 3600))
             await turn()
             return waiting.done()
 
@@ -56,7 +56,7 @@ class Publisher:
         return run(wait())
 
     def heard(self):
-        return read(run(self._names.added_to(MINE)).entries())
+        return read(run(self._names.add_names(MINE)).entries())
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ def test_it_names_a_lun_that_it_uses_until_it_has_the_lease(publisher, source):
     assert publisher.heard().unleased == set()
     node.count(SECOND, uses=1)
     assert publisher.heard().unleased == {B.lun}
-    assert run(node.leases.take_in_use(node.there[SECOND], budget_s=60)) is None
+    assert run(node.leases.acquire_for_existing_use(node.there[SECOND], budget_s=60)) is None
     assert publisher.heard().unleased == set()
     node.devices.uses.unseen = True
     assert publisher.heard().unleased == {ANY_LUN}

@@ -43,7 +43,7 @@ class DeadServer:
 def dead(monkeypatch: pytest.MonkeyPatch) -> DeadServer:
     server = DeadServer()
     monkeypatch.setattr(sources, "resolve", server.resolve)
-    monkeypatch.setattr(sources, "filesystem", lambda _tid, path: path.split(b"/")[1])
+    monkeypatch.setattr(sources, "filesystem_containing", lambda _tid, path: path.split(b"/")[1])
     return server
 
 

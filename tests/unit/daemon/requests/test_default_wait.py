@@ -13,7 +13,7 @@ from lab_court import Court, entry, mount, refuses
 from lab_node import A1, A2, DISK, ME, MOMENTS, OTHER, PART, SAN, SECOND, B, run, turn
 
 from enforcer.daemon.leases.release import release_notices
-from enforcer.daemon.leases.release.release_notices import LettingGo, entry_in_notes
+from enforcer.daemon.leases.release.release_notices import ReleaseNotices, entry_in_notes
 from enforcer.daemon.requests import default_wait
 from enforcer.kernel.abi import EventKind
 from enforcer.model.disks.resource import Mode, ResourceId
@@ -29,7 +29,7 @@ NOTE = ResourceId(WISHES, ("leaving-1",))
 
 
 def listing(leases, use=1):
-    return release_notices._facts([f"{release_notices._mark(lease)}.{use:02x}" for lease in leases])
+    return release_notices._facts([f"{release_notices._lease_tag(lease)}.{use:02x}" for lease in leases])
 
 
 class Site:
@@ -90,7 +90,7 @@ def test_a_quick_release_needs_no_note(site, lease):
     assert verdict.effect is Effect.PERMIT and took_s < 0.8
 
 
-def test_a_caller_waits_for_a_holder_that_says_that_it_is_letting_go(site, lease):
+def test_a_caller_waits_for_a_holder_that_says_that_it_is_releasing(site, lease):
     site.at = {1: lambda: site.tell(lease), 5: lambda: site.end(B)}
     assert site.ask()[0].effect is Effect.PERMIT
 
@@ -181,14 +181,14 @@ def test_an_explicit_wait_is_not_lengthened(site, lease):
 
 
 def test_a_full_note_fits_the_facts_of_a_store():
-    leases = [Lease(B, Mode.EX, OTHER, token, "") for token in range(release_notices._IN_A_NOTE)]
+    leases = [Lease(B, Mode.EX, OTHER, token, "") for token in range(release_notices._ENTRIES_PER_NOTE)]
     note = Lease(NOTE, Mode.CW, OTHER, 1, "", facts=trim_facts({"for": "", "guest": "", **listing(leases)}))
     assert all(len(entry_in_notes(lease, [note])) == 11 for lease in leases)
     assert not entry_in_notes(replace(leases[0], holder=ME), [note])
 
 
 def close(holder):
-    holder.hear(SimpleNamespace(kind=EventKind.USE_END, dev=SECOND))
+    holder.on_event(SimpleNamespace(kind=EventKind.USE_END, dev=SECOND))
 
 
 def nothing(_holder):
@@ -200,7 +200,7 @@ def told_after_a_close(site, facts, steps, turns=15):
     node = site.node
 
     async def scenario():
-        holder = LettingGo(node.devices, node.leases, site.wishes)
+        holder = ReleaseNotices(node.devices, node.leases, site.wishes)
         (mine,) = (await node.leases.acquire(node.devices.known[SECOND].device, 1, facts, budget_s=5)).leases
         close(holder)
         task = asyncio.create_task(holder.run())
@@ -216,11 +216,11 @@ def told_after_a_close(site, facts, steps, turns=15):
     return run(scenario())
 
 
-def test_a_holder_takes_its_note_back_when_the_disk_is_used_again(site):
+def test_a_holder_withdraws_its_note_when_the_disk_is_used_again(site):
     assert told_after_a_close(site, {}, [nothing, lambda _: site.node.count(SECOND, 1)]) == ["01", ""]
 
 
-def test_a_use_between_two_looks_changes_the_entry(site):
+def test_a_use_between_two_checks_changes_the_entry(site):
     assert told_after_a_close(site, {}, [nothing, close, nothing]) == ["01", "02", "02"]
 
 
@@ -229,7 +229,7 @@ def test_a_program_that_opens_its_disk_all_the_time_costs_few_notes(site):
     assert site.node.store.calls.count("acquire") == 1 + 4
 
 
-def test_a_holder_takes_its_note_back_when_the_release_is_stuck(site):
+def test_a_holder_withdraws_its_note_when_the_release_is_stuck(site):
     assert told_after_a_close(site, {}, [nothing, lambda _: setattr(site, "now_s", 20)]) == ["01", ""]
 
 

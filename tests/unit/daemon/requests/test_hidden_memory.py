@@ -17,15 +17,15 @@ from lab_court import TABLE, Court, entry, outdated_watch_of, refuses
 from lab_node import A2, DISK, PART, SECOND, A, run
 from lab_pool_site import Site
 
-from enforcer.cli.doctor.node_checks import callers_memory
-from enforcer.daemon.judging.reactions import Reactions
+from enforcer.cli.doctor.node_checks import check_ptrace_scope
+from enforcer.daemon.judging.reactions import KernelEventHandler
 from enforcer.daemon.pools import judge
 from enforcer.daemon.requests.stages import partition_stage
 from enforcer.kernel.abi import EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.storage.dmtable import DmTableError, HiddenTable, read_table
-from enforcer.storage.pools.zfs import Command
+from enforcer.storage.pools.zfs import ZfsCommand
 
 SYSCTL = "kernel.yama.ptrace_scope"
 BLKPG = entry(Op.PARTITION, DISK, syscall_nr=16)
@@ -53,7 +53,7 @@ def records(court: Court, verdict: Verdict, *events: tuple[EventKind, dict[str, 
     found: list[Verdict] = []
     recorder: Any = SimpleNamespace(verdict=lambda _intent, verdict, *_: found.append(verdict))
     node = court.node
-    reactions = Reactions(
+    reactions = KernelEventHandler(
         node.devices,
         node.leases,
         node.current,
@@ -114,7 +114,7 @@ def test_the_disks_of_a_hidden_zfs_command_are_refused_with_the_sysctl(
 ) -> None:
     site = Site(hardened, monkeypatch)
     monkeypatch.setattr(judge, "read_command", forbidden)
-    verdict = run(site.zfs(Command.IMPORT))
+    verdict = run(site.zfs(ZfsCommand.IMPORT))
     assert verdict.left_to_kernel and site.store.ours() == {}
     opened = {"intent": 6, "flags": EventFlag.POOL, "error": -errno.EBUSY}
     opens = [(EventKind.GUARD_REFUSED, opened | {"at_ns": at_ns}) for at_ns in (10**9, 10**12)]
@@ -138,9 +138,9 @@ def test_beside_another_node_it_is_left_to_the_kernel_unless_a_lease_here_could_
 
 
 def test_doctor_warns_at_the_scope_3_alone(tmp_path: Path) -> None:
-    assert callers_memory(tmp_path) == []
+    assert check_ptrace_scope(tmp_path) == []
     set_scope(tmp_path, 2)
-    assert callers_memory(tmp_path) == []
+    assert check_ptrace_scope(tmp_path) == []
     set_scope(tmp_path, 3)
-    (check,) = callers_memory(tmp_path)
+    (check,) = check_ptrace_scope(tmp_path)
     assert check.ok and SYSCTL in check.sentence and SYSCTL in check.remedy

@@ -13,7 +13,7 @@ from lab_node import SAN, SECOND, B
 from enforcer.kernel.abi import AskFlag, GuardFlag, Op
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Effect
-from enforcer.policy.rules import Mask, Match, Rule, RuleMode, RuleVerdict, Subject
+from enforcer.policy.rules import Mask, Match, Rule, RuleMode, RuleSubject, RuleVerdict
 
 NO_LOOPS = Rule(
     "no-loops", frozenset({UseKind.LOOP}), match=Match(device=("wwn-b",)), verdict=RuleVerdict.REFUSE, errno=errno.EROFS
@@ -37,7 +37,7 @@ def test_a_rule_refuses_loop_devices_although_the_lease_is_here(court: Court) ->
 
 
 @pytest.mark.parametrize("error", [errno.EBUSY, errno.EAGAIN])
-def test_losetup_and_mount_are_not_told_to_try_again(court: Court, error: int) -> None:
+def test_losetup_and_mount_are_not_advised_to_try_again(court: Court, error: int) -> None:
     court.rules(replace(NO_LOOPS, errno=error))
     assert refuses(court.judge(ATTACH)[1], errno.EPERM)
 
@@ -50,7 +50,7 @@ def test_in_mode_audit_it_is_recorded_and_goes_on_although_another_rule_enforces
 
 
 def test_it_refuses_only_the_callers_that_it_names(court: Court) -> None:
-    others = Match(device=("wwn-b",), subject=Subject(comm=Mask("prog", negate=True)))
+    others = Match(device=("wwn-b",), subject=RuleSubject(comm=Mask("prog", negate=True)))
     court.rules(replace(NO_LOOPS, match=others), SAN)
     assert court.judge(ATTACH)[1].effect is Effect.PERMIT
     assert refuses(court.judge(replace(ATTACH, comm=b"losetup"))[1], errno.EROFS)

@@ -21,7 +21,7 @@ OLDER = Neighbour("node-2", read(["wwn-b"]), active=True)
 def test_a_name_that_two_disks_have_is_refused_with_the_remedy(court: Court) -> None:
     run(
         court.node.devices.classifier.set_seen_by(
-            {}, OtherNames((), two_disks={B.lun: "wwn-b is the name of two disks"})
+            {}, OtherNames((), name_collisions={B.lun: "wwn-b is the name of two disks"})
         )
     )
     _, verdict = court.judge(entry())
@@ -33,7 +33,7 @@ def test_what_is_leased_here_already_goes_on_to_work(court: Court) -> None:
     run(court.node.take(court.node.there[SECOND]))
     run(
         court.node.devices.classifier.set_seen_by(
-            {}, OtherNames((), two_disks={B.lun: "wwn-b is the name of two disks"})
+            {}, OtherNames((), name_collisions={B.lun: "wwn-b is the name of two disks"})
         )
     )
     assert court.judge(entry())[1].effect is Effect.PERMIT

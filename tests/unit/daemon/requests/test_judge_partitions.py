@@ -15,7 +15,7 @@ from lab_node import A1, A2, DISK, MAP, PART, SECOND, A, B, Node, disk, multipat
 from enforcer.kernel.abi import Op
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.intent import Effect, Verdict
-from enforcer.storage.blkpg import Change
+from enforcer.storage.blkpg import BlkpgOperation
 from enforcer.storage.dmtable import DmTable, DmTarget
 from tools.rig.mapper import Linear
 
@@ -40,37 +40,37 @@ def table(court: Court) -> Court:
 
 def test_a_partition_is_resized_as_the_table_has_it_whoever_uses_the_others(table: Court) -> None:
     table.node.store.hold(A2)
-    verdict = blkpg(table, Change.RESIZE, 1, *TABLE_HAS)
+    verdict = blkpg(table, BlkpgOperation.RESIZE, 1, *TABLE_HAS)
     assert verdict.effect is Effect.PERMIT and not verdict.final and table.node.store.ours() == {}
 
 
 def test_it_does_not_grow_beyond_that_while_another_node_uses_a_part(table: Court) -> None:
     table.node.store.hold(A2)
-    verdict = blkpg(table, Change.RESIZE, 1, *LONGER)
+    verdict = blkpg(table, BlkpgOperation.RESIZE, 1, *LONGER)
     assert refuses(verdict) and verdict.reason.startswith("in use on node-2")
     assert "partition 1 would not be where the partition table on sda has it" in verdict.reason
 
 
 def test_on_a_disk_that_nobody_else_uses_it_takes_the_whole_lease(table: Court) -> None:
-    verdict = blkpg(table, Change.RESIZE, 1, *LONGER)
+    verdict = blkpg(table, BlkpgOperation.RESIZE, 1, *LONGER)
     assert verdict.effect is Effect.PERMIT and set(table.node.store.ours()) == {A}
 
 
 def test_a_new_partition_is_judged_when_it_is_opened(table: Court) -> None:
     table.node.store.hold(A2)
-    assert blkpg(table, Change.ADD, 7, 9000, 8).effect is Effect.PERMIT and table.node.store.ours() == {}
+    assert blkpg(table, BlkpgOperation.ADD, 7, 9000, 8).effect is Effect.PERMIT and table.node.store.ours() == {}
 
 
 def test_a_lease_does_not_move_with_the_number_of_its_partition(table: Court) -> None:
     table.node.store.hold(A2)
     run(table.node.take(table.node.there[PART]))
-    assert refuses(blkpg(table, Change.ADD, 1, 9000, 8))
-    assert blkpg(table, Change.ADD, 1, *TABLE_HAS).effect is Effect.PERMIT
+    assert refuses(blkpg(table, BlkpgOperation.ADD, 1, 9000, 8))
+    assert blkpg(table, BlkpgOperation.ADD, 1, *TABLE_HAS).effect is Effect.PERMIT
 
 
 def test_to_take_a_partition_away_needs_no_lease(table: Court) -> None:
     table.node.store.hold(A2)
-    assert blkpg(table, Change.DELETE, 2, 0, 0).effect is Effect.PERMIT and table.node.store.ours() == {}
+    assert blkpg(table, BlkpgOperation.DELETE, 2, 0, 0).effect is Effect.PERMIT and table.node.store.ours() == {}
 
 
 @pytest.mark.parametrize("change", [0, 4])
@@ -102,8 +102,8 @@ def test_the_whole_lease_stays_while_a_part_in_use_lies_elsewhere(
         node.count(PART, uses=1)
         await node.take(node.there[DISK], 2)
         lies(*place)
-        node.leases.taking.permit_over(1)
-        node.leases.taking.permit_over(2)
+        node.leases.taking.end_permit(1)
+        node.leases.taking.end_permit(2)
         await node.leases.releases.release_unused()
         assert set(node.store.ours()) == ({A, A1} if stays else {A1})
         lies(*TABLE_HAS)  # partx --update

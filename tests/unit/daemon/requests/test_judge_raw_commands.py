@@ -24,7 +24,7 @@ def command(**more):
 
 
 def test_a_command_takes_the_lease_also_if_a_reservation_tool_sends_it(court, monkeypatch):
-    monkeypatch.setattr(callers, "runs", lambda _tid, program: program.endswith("/sg_persist"))
+    monkeypatch.setattr(callers, "runs_program", lambda _tid, program: program.endswith("/sg_persist"))
     _, verdict = court.judge(command())
     assert verdict.effect is Effect.PERMIT and verdict.token and not verdict.commands_only
 

@@ -108,7 +108,7 @@ def test_what_of_a_set_cannot_be_resolved_refuses_it(court: Court, rule: Rule, w
     assert refuses(verdict) and court.node.store.calls == []
 
 
-def test_why_a_set_is_refused_is_said(court: Court) -> None:
+def test_why_a_set_is_refused_is_reported(court: Court) -> None:
     assert "too long" in court.judge(mount(flags=AskFlag.OPTIONS_CUT))[1].reason
     court.beside = Companions((BROKEN,))
     reason = court.judge(mount())[1].reason
@@ -184,7 +184,7 @@ def test_a_disk_whose_superblock_cannot_be_read_in_time_is_refused_and_keeps_few
         answers.wait(HANG_S)
         return Companions(())
 
-    monkeypatch.setattr(resolver, "companions", hang)
+    monkeypatch.setattr(resolver, "find_companions", hang)
     court.rules(SAN, deadline_s=3600.0)
     monkeypatch.setattr(answer_in_time, "ANSWER_S", 3000.0)  # so the clock cannot jump over both limits at once
 
@@ -192,7 +192,7 @@ def test_a_disk_whose_superblock_cannot_be_read_in_time_is_refused_and_keeps_few
         try:
             judge = court.in_time()
             for _ in range(6):
-                verdict = await in_vain(judge.verdict(Request.of(mount())), lambda: begun)
+                verdict = await in_vain(judge.verdict(Request.from_entry(mount())), lambda: begun)
                 assert refuses(verdict) and "sdb did not answer in time" in verdict.reason
             assert begun == [SECOND] * 4
         finally:

@@ -11,7 +11,7 @@ from lab_court import LOCAL, TABLE, mount, refuses
 from lab_node import SAN, SECOND, B, disk
 from lab_volumes import GROUP, Shared, X, linear, resource, volume
 
-from enforcer.audit.history.replay import JudgedLine, Replaying
+from enforcer.audit.history.replay import JudgedLine, Replayer
 from enforcer.audit.read.decoding import decoder
 from enforcer.audit.record import Origin, build
 from enforcer.daemon.lvm.old_maps import OldMaps
@@ -66,7 +66,7 @@ def test_a_map_in_use_keeps_its_transport_when_its_disk_has_gone(node, before, g
 
 def test_a_local_volume_in_use_needs_a_lease_to_grow_onto_a_lun(court, node, monkeypatch):
     Shared(court, monkeypatch)
-    monkeypatch.setattr(OldMaps, "against_table", AsyncMock(return_value=None))  # the lab's group has only one disk
+    monkeypatch.setattr(OldMaps, "check_table", AsyncMock(return_value=None))  # the lab's group has only one disk
     node.add(LUN)
     own = ResourceId(OWN.lun, resource("x").path)
     node.add(replace(volume(X, 100, 10), resources=(own,), extents=((own, ((100, 10),)),)))
@@ -81,8 +81,8 @@ def test_a_local_volume_in_use_needs_a_lease_to_grow_onto_a_lun(court, node, mon
 def replayed(court, dev, change):
     record = build(Origin("node", "boot"), *court.judge(mount(dev)))
     change(record)
-    replaying = Replaying(court.node.policy)
-    replaying.take(decoder(JudgedLine)(to_json(record).encode()))
+    replaying = Replayer(court.node.policy)
+    replaying.add(decoder(JudgedLine)(to_json(record).encode()))
     found = replaying.result()
     return found.judged, found.older, found.unjudged, found.changes
 
@@ -106,5 +106,5 @@ def of_two_devices(record):
         (of_two_devices, (0, 0, 1)),
     ],
 )
-def test_replay_comes_to_the_same_verdict_and_counts_older_records_that_tell_less(court, node, dev, change, counts):
+def test_replay_comes_to_the_same_verdict_and_counts_older_records_that_hold_less(court, node, dev, change, counts):
     assert replayed(court, dev, change) == (*counts, [])

@@ -14,22 +14,22 @@ from lab_marks import mmp
 from lab_node import OTHER, PART, SAN, SECOND, B, disk, run
 from lab_waiting import in_vain
 
-from enforcer.daemon.requests.request import Entry
+from enforcer.daemon.requests.request import AskEntry
 from enforcer.daemon.requests.stages import agreement as module
 from enforcer.daemon.requests.stages import self_test
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, GuardState, Op
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.intent import Effect, Source, Verdict
-from enforcer.policy.rules import FailMode, Implicit, Mask, Match, Rule, RuleMode, Subject
+from enforcer.policy.rules import FailMode, Implicit, Mask, Match, Rule, RuleMode, RuleSubject
 from enforcer.policy.rules import RuleVerdict as Wants
 from enforcer.storage.dmtable import DmTableError
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
-ONLY_OTHER = replace(SAN, match=replace(SAN.match, subject=Subject(comm=Mask("other"))))
-FREE_FOR_PROG = Rule("free", SAN.on, RuleMode.OFF, replace(SAN.match, subject=Subject(comm=Mask("prog"))))
+ONLY_OTHER = replace(SAN, match=replace(SAN.match, subject=RuleSubject(comm=Mask("other"))))
+FREE_FOR_PROG = Rule("free", SAN.on, RuleMode.OFF, replace(SAN.match, subject=RuleSubject(comm=Mask("prog"))))
 
 
 def test_a_permit_has_the_lease(court: Court) -> None:
@@ -54,7 +54,7 @@ def test_a_mark_on_the_disk_is_named_as_the_source(court: Court) -> None:
 
 def test_what_two_nodes_use_is_refused_although_the_lease_is_here(court: Court) -> None:
     assert court.judge(entry())[1].effect is Effect.PERMIT
-    court.node.devices.entries.set_double({B: "in use on two nodes: sdz is mounted on node-2"})
+    court.node.devices.entries.set_double_uses({B: "in use on two nodes: sdz is mounted on node-2"})
     _, verdict = court.judge(entry())
     assert refuses(verdict) and verdict.reason.startswith("in use on two nodes") and "enforcer who" in verdict.remedy
     court.rules(replace(SAN, mode=RuleMode.AUDIT))
@@ -69,20 +69,20 @@ def test_what_two_nodes_use_is_refused_although_the_lease_is_here(court: Court) 
         ("dd", ""),
     ],
 )
-def test_a_program_that_may_only_want_to_read_is_told_how(court: Court, comm: str, remedy: str) -> None:
+def test_a_program_that_may_only_want_to_read_gets_a_hint(court: Court, comm: str, remedy: str) -> None:
     court.node.store.hold(B)
     _, verdict = court.judge(entry(comm=comm.encode()))
     assert refuses(verdict) and verdict.remedy == remedy
 
 
-def test_a_stranded_lease_is_named_first_to_who_may_only_want_to_read(court: Court) -> None:
+def test_a_stranded_lease_is_named_first_to_a_caller_that_may_only_want_to_read(court: Court) -> None:
     court.node.store.hold(B)
     del court.node.store.present[OTHER.node]
     _, verdict = court.judge(entry(comm=b"sg_persist"))
     assert verdict.remedy.startswith("enforcer fence confirm node-2 --boot-id boot-9; or, only to read: sg_persist")
 
 
-def test_what_no_rule_speaks_of_passes_without_the_store(court: Court) -> None:
+def test_what_no_rule_matches_passes_without_the_store(court: Court) -> None:
     _, verdict = court.judge(entry(dev=LOCAL))
     assert verdict.effect is Effect.PERMIT and court.node.store.calls == []
 
@@ -115,14 +115,14 @@ def test_a_refusal_says_errno_holder_and_reason(court: Court) -> None:
     assert [held.lease.holder for held in verdict.blocking] == [OTHER]
 
 
-def test_a_refusal_in_the_words_of_the_rule(court: Court) -> None:
+def test_a_refusal_uses_the_message_of_the_rule(court: Court) -> None:
     court.rules(replace(SAN, message="{device} for {fstype} on {target}: {holder} has it since {since}, not {node}"))
     court.node.store.hold(B)
     _, verdict = court.judge(mount())
     assert verdict.reason == "sdb for ext4 on /srv: node-2 has it since 2026-01-01T00:00:00Z, not node-1"
 
 
-def test_stranded_is_said_in_our_words(court: Court) -> None:
+def test_stranded_is_reported_with_our_message(court: Court) -> None:
     court.rules(replace(SAN, message="ask {holder}"))
     court.node.store.hold(B)
     del court.node.store.present[OTHER.node]
@@ -131,7 +131,7 @@ def test_stranded_is_said_in_our_words(court: Court) -> None:
     assert verdict.remedy == "enforcer fence confirm node-2 --boot-id boot-9"
 
 
-def test_a_silent_store_is_said_in_our_words(court: Court) -> None:
+def test_a_silent_store_is_reported_with_our_message(court: Court) -> None:
     court.rules(replace(SAN, message="ask {holder}"))
     court.node.store.out_of_reach = True
     _, verdict = court.judge(entry())
@@ -172,7 +172,7 @@ def test_a_device_with_a_problem_is_refused_by_name(court: Court) -> None:
     assert refuses(verdict) and "its paths disagree" in verdict.reason and court.node.store.calls == []
 
 
-def test_what_changed_since_is_looked_at_anew(court: Court) -> None:
+def test_what_changed_since_is_checked_again(court: Court) -> None:
     """The number is another device by now; the table told of the old one."""
     court.node.there[LOCAL] = disk(LOCAL, "sdc", ResourceId("wwn-c"))
     _, verdict = court.judge(entry(dev=LOCAL))
@@ -204,7 +204,7 @@ def test_waiting_ends(court: Court, monkeypatch: pytest.MonkeyPatch, wait_s: flo
 
 
 @pytest.mark.parametrize("told", [mount(), mount(op=Op.SB_ALLOC), entry()])
-def test_without_an_answer_a_guarded_device_is_refused(court: Court, told: Entry) -> None:
+def test_without_an_answer_a_guarded_device_is_refused(court: Court, told: AskEntry) -> None:
     """EAGAIN says that another try may help. Only for a mount it says nothing else."""
     assert refuses(court.without_verdict(told, LATE), errno.EBUSY if told.op is Op.FILE_OPEN else errno.EAGAIN)
     assert refuses(court.without_verdict(told, MISTAKE))
@@ -219,7 +219,7 @@ def test_without_an_answer_a_mount_under_a_live_lease_is_left_to_the_kernel(cour
 
 @pytest.mark.parametrize("told", [mount(), mount(LOCAL)], ids=["its device", "its journal"])
 def test_a_lease_that_the_late_request_has_taken_does_not_let_it_in(
-    court: Court, monkeypatch: pytest.MonkeyPatch, told: Entry
+    court: Court, monkeypatch: pytest.MonkeyPatch, told: AskEntry
 ) -> None:
     """The cluster manager is asked again after a slow store, and may object."""
     court.beside = Companions((SECOND,) if told.dev == LOCAL else ())
@@ -240,7 +240,7 @@ def test_a_lease_that_the_late_request_has_taken_does_not_let_it_in(
     [mount(LOCAL), mount(None), mount(None, fstype=b"nfs"), entry(dev=LOCAL), entry(dev=None), TABLE, entry(Op.LOOP)],
 )
 def test_without_an_answer_all_else_is_left_to_the_kernel(
-    court: Court, told: Entry, error: Exception, on_deadline: FailMode
+    court: Court, told: AskEntry, error: Exception, on_deadline: FailMode
 ) -> None:
     court.rules(SAN, on_deadline=on_deadline)
     verdict = court.without_verdict(told, error)
@@ -254,7 +254,7 @@ def test_audit_of_one_device_is_not_audit_of_all(court: Court) -> None:
     assert court.without_verdict(entry(dev=PART), MISTAKE).effect is Effect.REFUSE
 
 
-def test_at_the_deadline_the_limit_is_said(court: Court) -> None:
+def test_at_the_deadline_the_limit_is_reported(court: Court) -> None:
     verdict = court.without_verdict(mount(), LATE)
     assert verdict.source is Source.DEADLINE and verdict.default == "on_deadline" and "20 s" in verdict.reason
 
@@ -293,11 +293,11 @@ def test_unknown_may_be_let_through_but_not_past_a_rule(court: Court) -> None:
 def test_a_request_is_copied_out_of_the_kernels_table() -> None:
     raw = abi.Ask(op=Op.SB_MOUNT, intent=3, tid=7, tgid=6, dev=SECOND.to_kernel(), flags=2 | 1 << 20)
     raw.fstype[:4] = list(b"ext4")
-    copied = Entry.of(raw)
+    copied = AskEntry.from_kernel(raw)
     raw.fstype[:4] = list(b"XXXX")
     assert (copied.dev, copied.fstype, copied.flags) == (SECOND, b"ext4", AskFlag.READ_ONLY)
     with pytest.raises(ValueError, match="99"):
-        Entry.of(abi.Ask(op=99))
+        AskEntry.from_kernel(abi.Ask(op=99))
 
 
 @pytest.mark.parametrize(
@@ -309,11 +309,11 @@ def test_a_request_is_copied_out_of_the_kernels_table() -> None:
         (mount(), True),
     ],
 )
-def test_a_permit_without_a_device_is_not_the_last_word(court: Court, told: Entry, final: bool) -> None:
+def test_a_permit_without_a_device_is_not_final(court: Court, told: AskEntry, final: bool) -> None:
     assert court.judge(told)[1].final is final
 
 
-def test_what_a_rule_says_of_a_type_without_a_device_is_the_last_word(court: Court) -> None:
+def test_what_a_rule_says_of_a_type_without_a_device_is_final(court: Court) -> None:
     court.rules(Rule("off", SAN.on, RuleMode.OFF, Match(fstype=("9p",))))
     _, verdict = court.judge(mount(None, fstype=b"9p"))
     assert (verdict.effect, verdict.rule, verdict.final) == (Effect.PERMIT, "off", True)

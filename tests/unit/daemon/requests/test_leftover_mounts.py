@@ -12,7 +12,7 @@ from lab_node import ME, Store, run
 
 from enforcer.daemon.leases.release import kept_leases
 from enforcer.kernel.libbpf import KernelError
-from enforcer.model.kept import Cause
+from enforcer.model.kept import KeptCause
 from enforcer.storage.nodes import filesystem_of
 from enforcer.storage.usage import mount_points
 
@@ -30,16 +30,16 @@ def host(tmp_path, monkeypatch):
 
 
 def reasons(host):
-    run(host.leftovers.once())
+    run(host.leftovers.run_once())
     return list(host.leases.kept.to_publish().values())
 
 
 def test_the_process_with_a_copy_is_named_also_by_the_next_daemon(host):
     run(host.leak("sda"))
-    assert reasons(host) == [COPY] and host.leases.kept.here()[0][1].cause is Cause.MOUNT
+    assert reasons(host) == [COPY] and host.leases.kept.local()[0][1].cause is KeptCause.MOUNT
     host.start()
     assert reasons(host) == []
-    run(host.leases.take_up())
+    run(host.leases.adopt_with_facts())
     assert reasons(host) == [COPY]
 
 
@@ -72,7 +72,9 @@ def test_a_quiet_round_searches_for_nobody(host, monkeypatch):
 
 def test_a_table_of_the_kernel_that_cannot_be_read_does_not_end_the_loop(host, monkeypatch):
     monkeypatch.setattr(kept_leases, "_EVERY_S", 0.01)
-    monkeypatch.setattr(host.leftovers, "once", AsyncMock(side_effect=[KernelError("no answer"), StopAsyncIteration]))
+    monkeypatch.setattr(
+        host.leftovers, "run_once", AsyncMock(side_effect=[KernelError("no answer"), StopAsyncIteration])
+    )
     with pytest.raises(StopAsyncIteration):
         run(host.leftovers.run())
 
@@ -92,5 +94,5 @@ def test_after_a_lazy_umount_the_process_is_found_by_its_files(host, link):
     dev = filesystem_of(host.root.stat())
     host.process(77, "tail", 1)
     (host.root / "proc/77" / link).symlink_to(host.run_dir)
-    assert mount_points.keepers(host.root, {dev}, {dev}) == {dev: (77, "tail", False)}
-    assert mount_points.keepers(host.root, {dev}, ()) == {}
+    assert mount_points.find_mount_users(host.root, {dev}, {dev}) == {dev: (77, "tail", False)}
+    assert mount_points.find_mount_users(host.root, {dev}, ()) == {}

@@ -11,10 +11,10 @@ from lab_node import DISK, PART, SECOND, Node, run
 from lab_waiting import HANG_S, LONG_S, in_vain
 
 from enforcer.storage import disk_access
-from enforcer.storage.disk_access import DiskAccess, Patience, Question
+from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
 from tools.rig.disks import Does
 
-PATIENCE = Patience(LONG_S)
+PATIENCE = WaitPolicy(LONG_S)
 
 
 def test_one_that_hangs_keeps_one_thread_and_the_next_answer_is_a_new_one() -> None:
@@ -48,7 +48,7 @@ def test_one_kind_of_question_does_not_wait_for_another() -> None:
     async def scenario() -> None:
         disks = DiskAccess()
         hangs = asyncio.create_task(disks.ask(PATIENCE, "sda", lambda: answers.wait(HANG_S)))
-        assert await disks.ask(Patience(LONG_S), "sda", lambda: "at once") == "at once"
+        assert await disks.ask(WaitPolicy(LONG_S), "sda", lambda: "at once") == "at once"
         assert await disks.ask(PATIENCE, "sdb", lambda: "at once") == "at once"
         answers.set()
         assert await hangs
@@ -65,15 +65,15 @@ def test_quick_questions_have_one_thread_and_each_its_own_answer(monkeypatch: py
         raise FileNotFoundError
 
     async def scenario() -> None:
-        first = Question(PATIENCE, DISK, lambda: threads.append(threading.get_ident()))
-        answers = await DiskAccess().ask_in_turn([first, Question(PATIENCE, PART, fails), first])
+        first = DiskQuery(PATIENCE, DISK, lambda: threads.append(threading.get_ident()))
+        answers = await DiskAccess().ask_batch([first, DiskQuery(PATIENCE, PART, fails), first])
         assert [type(answer) for answer in answers] == [type(None), FileNotFoundError, type(None)]
         assert len(threads) == 3 and len(set(threads)) == 1
 
     run(scenario())
 
 
-def test_who_hangs_among_several_is_named_and_keeps_one_thread() -> None:
+def test_a_call_that_hangs_among_several_is_named_and_keeps_one_thread() -> None:
     """Also if they are asked again: the disks before it answer, and those after it are not waited for."""
     begun: list[str] = []
     release = threading.Event()
@@ -85,13 +85,13 @@ def test_who_hangs_among_several_is_named_and_keeps_one_thread() -> None:
     async def scenario() -> None:
         disks = DiskAccess()
         questions = [
-            Question(PATIENCE, DISK, lambda: "before"),
-            Question(PATIENCE, PART, hangs),
-            Question(PATIENCE, SECOND, lambda: begun.append("after")),
+            DiskQuery(PATIENCE, DISK, lambda: "before"),
+            DiskQuery(PATIENCE, PART, hangs),
+            DiskQuery(PATIENCE, SECOND, lambda: begun.append("after")),
         ]
         try:
             for _ in range(3):
-                before, late, after = await in_vain(disks.ask_in_turn(questions), lambda: begun)
+                before, late, after = await in_vain(disks.ask_batch(questions), lambda: begun)
                 assert isinstance(late, TimeoutError) and isinstance(after, TimeoutError)
                 assert before == "before" or isinstance(before, TimeoutError)  # its thread is the one that hangs
             assert begun == ["hangs"]

@@ -10,7 +10,7 @@ from lab_court import Court, entry
 from lab_marks import ocfs2_superblock
 from lab_node import SECOND
 
-from enforcer.cluster.filesystems.stacks import StackState
+from enforcer.cluster.filesystems.stacks import ClusterStackState
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.stages import lease_mode
 from enforcer.model.disks.resource import Mode
@@ -43,7 +43,7 @@ def test_only_the_hosts_own_is_trusted(host: Path, exe: str, root: str, trusted:
     task.mkdir(parents=True)
     (task / "exe").symlink_to(host.parent / exe)
     (task / "root").symlink_to(host.parent / root)
-    assert callers.runs(7, PROGRAM, proc=host.parent / "proc", host=host) == trusted
+    assert callers.runs_program(7, PROGRAM, proc=host.parent / "proc", host=host) == trusted
 
 
 @pytest.mark.parametrize(("trusted", "mode"), [(True, Mode.CW), (False, Mode.EX)])
@@ -51,12 +51,12 @@ def test_only_the_hosts_own_may_write_beside_other_nodes(
     court: Court, monkeypatch: pytest.MonkeyPatch, trusted: bool, mode: Mode
 ) -> None:
     class Well:
-        async def state(self, _cluster: str) -> StackState:
-            return StackState()
+        async def state(self, _cluster: str) -> ClusterStackState:
+            return ClusterStackState()
 
     monkeypatch.setattr(lease_mode, "O2cb", Well)
-    monkeypatch.setattr(callers, "describe", lambda *_, **__: Caller(7, 7, 0, "mount.ocfs2", PROGRAM))
-    monkeypatch.setattr(callers, "runs", lambda _tid, program: trusted and program == PROGRAM)
+    monkeypatch.setattr(callers, "read_caller", lambda *_, **__: Caller(7, 7, 0, "mount.ocfs2", PROGRAM))
+    monkeypatch.setattr(callers, "runs_program", lambda _tid, program: trusted and program == PROGRAM)
     court.node.disks.write(SECOND, 0, ocfs2_superblock())
     _, verdict = court.judge(entry())
     assert verdict.shared == trusted and {held.mode for held, _ in court.node.leases.held()} == {mode}

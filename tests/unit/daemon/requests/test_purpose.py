@@ -28,7 +28,7 @@ READ = AskFlag.EXCLUSIVE | AskFlag.READ_ONLY
 
 
 def request_of(comm, flags=0, exe="", op=Op.FILE_OPEN):
-    request = Request.of(entry(op, flags=flags, comm=comm.encode()[:15]))
+    request = Request.from_entry(entry(op, flags=flags, comm=comm.encode()[:15]))
     request.caller = replace(request.caller, exe=exe)
     return request
 
@@ -121,8 +121,8 @@ def test_any_other_exclusive_read_is_a_probe_and_its_write_is_a_use(line):
         "sg_get_lba_status /dev/sdb",
     ],
 )
-def test_a_command_that_only_looks_is_no_use_however_it_opens(line, flags):
-    assert told(line, flags) is Purpose.LOOK
+def test_a_command_that_only_probes_is_no_use_however_it_opens(line, flags):
+    assert told(line, flags) is Purpose.INSPECT
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_any_other_open_for_writing_is_a_use(line):
 
 
 def test_a_script_is_known_by_its_name_and_a_thread_by_its_program():
-    assert told("python3 /usr/sbin/ceph-volume inventory", AskFlag.EXCLUSIVE, comm="ceph-volume") is Purpose.LOOK
+    assert told("python3 /usr/sbin/ceph-volume inventory", AskFlag.EXCLUSIVE, comm="ceph-volume") is Purpose.INSPECT
     assert told("zpool import tank", READ, comm="tp_worker") is Purpose.USE
 
 
@@ -162,7 +162,7 @@ def test_no_rule_of_udev_takes_over_by_an_exclusive_read(monkeypatch):
 
 
 def test_the_trial_import_of_a_listing_is_no_use():
-    assert told("zpool import", op=Op.POOL) is Purpose.LOOK
+    assert told("zpool import", op=Op.POOL) is Purpose.INSPECT
     assert told("zpool import tank", op=Op.POOL) is Purpose.USE
 
 
@@ -171,7 +171,7 @@ def test_a_command_line_that_cannot_be_read_leaves_it_to_the_open():
 
 
 @given(st.sampled_from(sorted(purpose._RULES)), st.lists(st.text("-=nlaxp /", max_size=5) | st.text(), max_size=6))
-def test_no_command_line_raises_or_makes_a_mount_a_look(program, words):
+def test_no_command_line_raises_or_makes_a_mount_a_probe(program, words):
     assert told([program, *words], READ) in Purpose
     assert told([program, *words], op=Op.SB_MOUNT) is Purpose.USE
 
@@ -203,7 +203,7 @@ def test_an_exclusive_read_starts_no_fence_agent_and_a_mount_does(node, monkeypa
         (Mode.PR, Liveness.SILENT, False),
     ],
 )
-def test_a_look_gets_only_a_lease_whose_holder_cannot_come_back_to_it(mode, liveness, spared):
+def test_a_probe_gets_only_a_lease_whose_holder_cannot_come_back_to_it(mode, liveness, spared):
     held = [HeldLease(Lease(B, mode, OTHER, 1, ""), liveness)]
     assert bool(judge([Claim(B, takes_over=False)], ME, held, preempts=True).blocking) is spared
     assert not judge([Claim(B)], ME, held, preempts=True).blocking

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from enforcer.daemon.leases.lun_locks import Turns
+from enforcer.daemon.leases.lun_locks import LunLocks
 from enforcer.model import request_clock, steps
 from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.model.disks.side_by_side import all_answers
@@ -30,7 +30,7 @@ async def read(clock, disk, ns):
 
 
 async def longest(number, work):
-    own = steps.Steps(number, 0, str)
+    own = steps.RequestSteps(number, 0, str)
     with request_clock.running(20, own):
         await work
     own.end()
@@ -44,10 +44,10 @@ def test_of_disks_that_are_asked_side_by_side_the_slow_one_is_named(clock, slow)
 
 
 def test_the_last_in_a_queue_names_the_slowest_before_it(clock):
-    turns = Turns(lambda: clock.ns)
+    turns = LunLocks(lambda: clock.ns)
 
     async def in_turn(ns):
-        async with turns.of([ResourceId("wwn-1")]):
+        async with turns.lock([ResourceId("wwn-1")]):
             await read(clock, "sdb", ns)
 
     async def queue():
@@ -58,14 +58,14 @@ def test_the_last_in_a_queue_names_the_slowest_before_it(clock):
 
 def test_late_refusals_of_a_pod_stay_one_event_although_their_numbers_differ(clock):
     async def in_turn(turns, number, ns):
-        own = steps.Steps(number, clock.ns, str)
+        own = steps.RequestSteps(number, clock.ns, str)
         with request_clock.running(20, own):
-            async with turns.of([ResourceId("wwn-1")]):
+            async with turns.lock([ResourceId("wwn-1")]):
                 await read(clock, "sdb", ns)
         return own.longest()
 
     async def behind(number):
-        turns = Turns(lambda: clock.ns)
+        turns = LunLocks(lambda: clock.ns)
         return (await asyncio.gather(in_turn(turns, number, 50), in_turn(turns, number + 1, 1)))[1]
 
     intent = Intent(1, UseKind.MOUNT, Caller(1, 1, 0, "mount"))

@@ -12,14 +12,14 @@ from lab_preparing import Site, play
 
 from enforcer import settings
 from enforcer.audit import record
-from enforcer.audit.failures import Failures
+from enforcer.audit.failures import FailureLog
 from enforcer.cluster.fence_agent import NotOff
-from enforcer.daemon.fencing.fence_agents import keeping_output
+from enforcer.daemon.fencing.fence_agents import switch_off_saving_output
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.policy import parse
-from enforcer.stores.external.peer import Peer
+from enforcer.stores.external.peer import ExternalPeer
 from enforcer.util.errors import EnforcerError
 
 
@@ -71,19 +71,23 @@ def test_only_root_learns_the_arguments_and_the_output_of_a_step(site: Site) -> 
 
 def test_the_file_for_root_keeps_the_last_hundred_failures_and_each_once(tmp_path: Path) -> None:
     for number in (*range(101), 100, 100):
-        Failures(tmp_path).keep(f"failure\n{number}")
+        FailureLog(tmp_path).append(f"failure\n{number}")
     kept = [line.partition(" ")[2] for line in (tmp_path / "failures.log").read_text().splitlines()]
     assert kept == [f"failure\\x0a{number}" for number in range(1, 101)]
-    assert Failures(tmp_path / "none").keep("it points to nothing") == ""
+    assert FailureLog(tmp_path / "none").append("it points to nothing") == ""
 
 
 def refusal(program: str, run_dir: Path) -> str:
     with pytest.raises(NotOff) as error:
-        asyncio.run(keeping_output(Failures(run_dir))(settings.FenceAgent(program), "n2", False, asyncio.Event().wait))
+        asyncio.run(
+            switch_off_saving_output(FailureLog(run_dir))(
+                settings.FenceAgent(program), "n2", False, asyncio.Event().wait
+            )
+        )
     return f"{error.value} {error.value.hint}"
 
 
-def test_only_root_learns_what_a_fence_agent_said(tmp_path: Path) -> None:
+def test_only_root_learns_what_a_fence_agent_printed(tmp_path: Path) -> None:
     agent = tmp_path / "fence_mine"
     agent.write_text("#!/bin/sh\necho S3CRET; exit 1\n")
     agent.chmod(0o755)
@@ -99,7 +103,7 @@ def test_an_agent_that_is_written_with_arguments_is_named_without_them(tmp_path:
 
 @pytest.mark.parametrize("command", [("/opt/store", "-p", "S3CRET"), ("/opt/store -p S3CRET",)])
 def test_an_external_store_is_named_without_its_arguments(command: tuple[str, ...]) -> None:
-    told = str(Peer({}, command=command).trouble("ended"))
+    told = str(ExternalPeer({}, command=command).make_error("ended"))
     assert "/opt/store" in told and "S3CRET" not in told
 
 
@@ -119,9 +123,9 @@ def test_the_journal_gets_a_quote_only_of_a_file_that_everybody_may_read(
     assert "10-a.toml:4: " in logged and logged.count("S3CRET") == quoted and "S3CRET" in str(error.value)
 
 
-def test_root_reads_what_the_agent_said_when_it_fences_by_hand() -> None:
+def test_root_reads_what_the_agent_printed_when_it_fences_by_hand() -> None:
     shared = NotOff("fence_mine could not switch n2 off")
-    shared.said = "wrong S3CRET"
+    shared.output = "wrong S3CRET"
 
     class Fences:
         async def run(self, *_: object, **__: object) -> None:

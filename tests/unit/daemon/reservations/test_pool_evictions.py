@@ -16,7 +16,7 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Guarantee, Holder, Lease
 from enforcer.model.reservations.roster import boot_of
-from enforcer.stores.claims import judge, refusal, weakest
+from enforcer.stores.claims import judge, make_refusal, weakest_guarantee
 
 POOL = Pool(PoolKind.MD, "07" * 16, "books").resource
 FACTS = {str(POOL): "books"}
@@ -46,10 +46,10 @@ async def takes(node, *disks):
     world = node.world
 
     async def leases():
-        return tuple(map(world.witness().held, world.records.values()))
+        return tuple(map(world.witness().with_liveness, world.records.values()))
 
-    assert await node.reservations.look(disks) is None
-    denied = refusal(judge(map(Claim, (*disks, POOL)), node.me, await leases()).blocking)
+    assert await node.reservations.check_luns(disks) is None
+    denied = make_refusal(judge(map(Claim, (*disks, POOL)), node.me, await leases()).blocking)
     outcome = await evict(node.reservations, SimpleNamespace(leases=leases), denied, disks, LONG_S)
     assert ((POOL, "node-1") in world.records) == (outcome is not None)
     return outcome.reason if outcome else ""
@@ -69,7 +69,7 @@ async def test_the_holder_is_evicted_from_a_member_that_nobody_has_asked_for(wor
 async def test_one_member_that_stays_open_keeps_the_pool(world, guarantee):
     one, two = await holder_and_taker(world)
     holds(one, UNSEEN, guarantee)
-    two.devices.catalogue.beside_volumes = lambda lun: two.all_devices() if lun == LUN.lun else []
+    two.devices.catalogue.non_volumes_on = lambda lun: two.all_devices() if lun == LUN.lun else []
     one.pauses()
     assert "stranded" in await takes(two, LUN)
 
@@ -84,10 +84,10 @@ async def test_a_holder_that_has_added_a_member_meanwhile_keeps_the_pool(world):
             world.hold(one.me, POOL, Guarantee.RESERVATION)
 
     async def leases():
-        return tuple(map(world.witness().held, world.records.values()))
+        return tuple(map(world.witness().with_liveness, world.records.values()))
 
     two.before_store = adds
-    denied = refusal(judge([Claim(POOL)], two.me, await leases()).blocking)
+    denied = make_refusal(judge([Claim(POOL)], two.me, await leases()).blocking)
     await evict(two.reservations, SimpleNamespace(leases=leases), denied, [LUN], LONG_S)
     assert world.roles()["node-1"] == "evicted" and (POOL, "node-1") in world.records
 
@@ -95,7 +95,7 @@ async def test_a_holder_that_has_added_a_member_meanwhile_keeps_the_pool(world):
 @story
 async def test_a_live_holder_that_was_evicted_from_all_members_loses_the_pool(world):
     one, two = await holder_and_taker(world)
-    assert await two.reservations.look([LUN]) is None
+    assert await two.reservations.check_luns([LUN]) is None
     await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=False, force=True)
     assert await takes(two, LUN) == ""
 
@@ -105,4 +105,4 @@ async def test_a_live_holder_that_was_evicted_from_all_members_loses_the_pool(wo
 def test_a_pool_promises_the_weakest_of_its_members(before, offered):
     pool = Lease(POOL, Mode.EX, Holder("node-1", "boot", ""), 1, "", before)
     mixed = Guarantee.WATCHDOG if {before, offered} == {Guarantee.CUT, Guarantee.WATCHDOG} else Guarantee.NONE
-    assert weakest(offered, [pool]) is (offered if before is offered else mixed)
+    assert weakest_guarantee(offered, [pool]) is (offered if before is offered else mixed)

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 from lab_reserving import LUN, P1, P2, P3, TRANSPORTS, Machine, World, story
 
-from enforcer.daemon.devices.lun_commands import Commands
+from enforcer.daemon.devices.lun_commands import LunCommands
 from enforcer.daemon.reservations import membership
-from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, End
+from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, JoinOutcome
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Guarantee
 from enforcer.model.reservations.roster import boot_of
@@ -84,13 +84,13 @@ class Interruption:
     """Runs ``meanwhile`` before one of a node's commands or calls to the store."""
 
     def __init__(self, patch: pytest.MonkeyPatch, node: Machine, at: int, meanwhile: Callable[[], Awaitable[None]]):
-        self.left, self.meanwhile, run = at, meanwhile, Commands.run
+        self.left, self.meanwhile, run = at, meanwhile, LunCommands.run
 
-        async def interrupted(commands: Commands, *arguments: Any) -> Any:
+        async def interrupted(commands: LunCommands, *arguments: Any) -> Any:
             await self.step()
             return await run(commands, *arguments)
 
-        patch.setattr(Commands, "run", interrupted)
+        patch.setattr(LunCommands, "run", interrupted)
         node.before_store = self.step
 
     async def step(self) -> None:
@@ -174,24 +174,24 @@ async def test_no_path_is_registered_while_something_could_write_by_it(world: Wo
     node = world.node("node-1", by)
     assert await node.lease() is None
     node.uses[node.top] = 1
-    denied = await node.reservations.take(node.leases.values())
+    denied = await node.reservations.join(node.leases.values())
     assert denied is not None and IN_USE in denied.reason and not world.array.changes()
     node.uses[node.top] = 0
-    assert await node.reservations.take(node.leases.values()) is None
+    assert await node.reservations.join(node.leases.values()) is None
 
 
 @everywhere
 @story
 async def test_a_use_that_begins_while_the_lun_is_tried_refuses_no_other(world: World, by: str, monkeypatch) -> None:
     node = world.node("node-1", by)
-    against = node.reservations.fitness.against
+    against = node.reservations.fitness.reason_unfit
 
     async def used_meanwhile(*arguments, **options):
         trouble = await against(*arguments, **options)
         node.uses[node.top] = 1
         return trouble
 
-    monkeypatch.setattr(node.reservations.fitness, "against", used_meanwhile)
+    monkeypatch.setattr(node.reservations.fitness, "reason_unfit", used_meanwhile)
     assert await node.mount() == "" and world.holders() == {"node-1": "none"}
     assert IN_USE in node.noticed("unreserved")[0] and not world.array.keys
 
@@ -280,7 +280,7 @@ async def test_a_holder_that_never_joined_loses_its_lease_and_cannot_join_later(
     assert await late.lease(P1) is None
     late.pauses()
     assert await taker.mount(P1) == ""
-    denied = await late.reservations.take(late.leases.values())
+    denied = await late.reservations.join(late.leases.values())
     assert denied is not None and "taken over meanwhile" in denied.reason and not any(late.writes())
 
 
@@ -327,7 +327,7 @@ async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_res
 
 
 @story
-async def test_each_use_beside_an_unreserved_writer_is_recorded_in_any_words(world: World, monkeypatch) -> None:
+async def test_each_use_beside_an_unreserved_writer_is_recorded_with_any_message(world: World, monkeypatch) -> None:
     monkeypatch.setattr("enforcer.daemon.reservations.joining.unreserved_writer", lambda *_: "another node writes")
     node = world.node("node-2", "map")
     for _ in range(2):
@@ -342,9 +342,9 @@ async def test_a_node_with_a_cluster_filesystem_is_evicted_only_by_force(world: 
     assert [await one.mount(mode=Mode.CW), await two.mount(mode=Mode.CW)] == ["", ""]
     one.pauses()
     step = await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=True)
-    assert "its cluster must fence it" in step.why and all(one.writes())
+    assert "its cluster must fence it" in step.reason and all(one.writes())
     step = await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=True, force=True)
-    assert step.end is End.DONE and all(two.writes()) and not any(one.writes())
+    assert step.end is JoinOutcome.DONE and all(two.writes()) and not any(one.writes())
 
 
 # -- giving up -------------------------------------------------------------------------------------------------------

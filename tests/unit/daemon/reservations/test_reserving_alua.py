@@ -46,7 +46,7 @@ async def after_transition(node, work, *states):
 
 async def settle(node):
     pass_s(LOADED_S)
-    await until(lambda: not node.reservations.paths._soon)
+    await until(lambda: not node.reservations.paths._tasks)
     await node.round()
 
 

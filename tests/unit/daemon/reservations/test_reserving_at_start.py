@@ -19,12 +19,12 @@ def looks_slowly(machine, opened):
     for device in machine.all_devices():
         node.add(device)
     node.build()
-    node.devices.uses.older.begin(lambda dev: dev in opened)
-    node.devices.uses.unseen = True
+    node.devices.uses.older.start(lambda dev: dev in opened)
+    node.devices.uses.first_scan_pending = True
     machine.start()
     machine.devices.uses.unseen = True
     machine.devices.uses = node.devices.uses
-    machine.devices.uses.used_uncounted = node.devices.uses.used_uncounted
+    machine.devices.uses.has_uncounted_use = node.devices.uses.has_uncounted_use
 
 
 @pytest.mark.parametrize("by", ["disk", "map"])
@@ -51,7 +51,7 @@ async def test_a_lun_that_was_open_before_is_used_without_a_reservation(world, b
 
 
 @story
-async def test_an_evicted_node_does_not_register_before_the_look_has_cleared_its_paths(world):
+async def test_an_evicted_node_does_not_register_before_the_scan_has_cleared_its_paths(world):
     one = world.node("node-1", "map")
     two = world.node("node-2", "map")
     await one.mount()

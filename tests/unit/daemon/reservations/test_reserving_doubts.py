@@ -10,9 +10,9 @@ import pytest
 from lab_reserving import LUN, MAP, P1, P2, story
 from lab_waiting import pass_until
 
-from enforcer.daemon.requests.stages.reservation_tools import ReservationTools
+from enforcer.daemon.requests.stages.reservation_tools import ReservationToolStage
 from enforcer.daemon.reservations.map_paths import LOADED_S
-from enforcer.model.disks.disk_facts import Published, read
+from enforcer.model.disks.disk_facts import PublishedFacts, read
 from enforcer.model.lease import Guarantee
 from enforcer.storage.reservations.keys import new_key
 
@@ -59,8 +59,8 @@ async def test_an_evicted_node_stays_in_the_roster_while_a_map_of_unknown_lun_is
     old.returns()
     old.leases.clear()
     old.start()
-    old.devices.catalogue.on_lun = old.devices.catalogue.beside_volumes = lambda _: list(old.paths)
-    old.devices.uses.lost = lambda: [MAP]
+    old.devices.catalogue.on_lun = old.devices.catalogue.non_volumes_on = lambda _: list(old.paths)
+    old.devices.uses.lost_devices = lambda: [MAP]
     await old.round()
     await old.round()
     await taker.umount()
@@ -82,15 +82,15 @@ async def test_a_node_that_cannot_reserve_is_refused_while_an_evicted_one_may_wr
 async def test_a_lease_beside_an_unreserved_writer_is_not_granted_as_reserved(world):
     world.hold(world.node("node-1", "map").me, P1, Guarantee.NONE)
     node = world.node("node-2", "map")
-    assert await node.reservations.look([P2]) is None
-    assert not node.reservations.promised([P2]), "the store would not offer the cut or the watchdog"
+    assert await node.reservations.check_luns([P2]) is None
+    assert not node.reservations.can_promise([P2]), "the store would not offer the cut or the watchdog"
 
 
 @pytest.mark.parametrize("reserves", [False, True])
 @story
 async def test_a_map_is_reserved_only_if_the_other_nodes_that_see_it_reserve_too(world, reserves):
     node = world.node("node-1", "map")
-    published = read(Published(frozenset({LUN.lun}), reserves=reserves).entries())
+    published = read(PublishedFacts(frozenset({LUN.lun}), reserves=reserves).entries())
     node.neighbours.append(SimpleNamespace(node="node-2", active=True, published=published))
     assert await node.mount() == ""
     assert bool(world.array.type) == reserves
@@ -139,7 +139,7 @@ async def test_a_reservation_tool_knows_that_a_free_lun_holds_an_evicted_node_ba
         return ()
 
     store = SimpleNamespace(rosters=taker.store.rosters, leases=nothing, fences=nothing)
-    tools = ReservationTools((), SimpleNamespace(store=store), taker.luns, taker.disks)
+    tools = ReservationToolStage((), SimpleNamespace(store=store), taker.luns, taker.disks)
     assert await tools._our_key(taker.paths[0]) in world.array.keys.values()
     why, _ = await tools._other_writer(taker.paths[0], kept=False)
     assert why == "node-1 could still write to it"

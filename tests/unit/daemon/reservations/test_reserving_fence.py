@@ -13,7 +13,7 @@ from lab_reserving import LUN, P1, P2, TRANSPORTS, story
 from enforcer.daemon.reservations import membership
 from enforcer.daemon.reservations.evict_verbs import EvictVerbs
 from enforcer.daemon.status.keys_verb import KeysVerb
-from enforcer.daemon.status.readers import Looking
+from enforcer.daemon.status.readers import LayerReader
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import Guarantee, NodeRecord
@@ -38,7 +38,7 @@ def store_of(node, called=None):
         return tuple(NodeRecord(x, "", (entry(x.boot_id, called.get(x.node, "")),), True) for x in holders)
 
     async def leases():
-        return tuple(map(world.witness().held, world.records.values()))
+        return tuple(map(world.witness().with_liveness, world.records.values()))
 
     return SimpleNamespace(nodes=nodes, leases=leases, rosters=node.store.rosters)
 
@@ -130,7 +130,7 @@ async def test_an_abort_without_an_answer_is_no_proof_on_nvme(world):
 
 
 @story
-async def test_a_node_is_on_again_if_the_array_forgets_and_is_evicted_anew(world):
+async def test_a_node_is_on_again_if_the_array_forgets_and_is_evicted_again(world):
     one, two = world.node("node-1"), world.node("node-2")
     await one.mount()
     await agent(two).evict(ONE)
@@ -213,7 +213,7 @@ async def test_a_fencing_that_cannot_be_done_says_why(world):
 
 async def keys(node, **request):
     """The type, and for each key its node, role, and whether it is foreign, is registered and holds."""
-    with closing(Looking(node.name, node.disks)) as looking:
+    with closing(LayerReader(node.name, node.disks)) as looking:
         told = await KeysVerb(node.devices, node.reservations, store_of(node), looking).answer(request)
     fields = ("node", "role", "foreign", "registered", "holds")
     return [(lun["type"], [tuple(map(key.get, fields)) for key in lun["keys"]]) for lun in told["reservations"]]
@@ -221,7 +221,7 @@ async def keys(node, **request):
 
 @everywhere
 @story
-async def test_who_tells_the_node_of_each_key(world, by):
+async def test_the_who_command_shows_the_node_of_each_key(world, by):
     one, two, three = (world.node(f"node-{number}", by) for number in (1, 2, 3))
     assert await keys(three) == await keys(three, luns=[LUN.lun]) == []
     await one.mount(P1)
@@ -242,7 +242,7 @@ async def test_who_tells_the_node_of_each_key(world, by):
 
 
 @story
-async def test_who_shows_the_keys_without_the_store_or_a_path_and_the_roster_without_any_path(world):
+async def test_the_who_command_shows_the_keys_without_the_store_or_a_path_and_the_roster_without_any_path(world):
     one = world.node("node-1", "map")
     await one.mount()
     one.cut_off = one.links[0].down = True

@@ -13,7 +13,7 @@ from lab_reserving import LUN, P1, Machine, World, story
 from lab_waiting import pass_s, until
 
 from enforcer.daemon.status import sections
-from enforcer.model.disks.disk_facts import Published, read
+from enforcer.model.disks.disk_facts import PublishedFacts, read
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.storage.reservations.initiators import of_host
 from tools.rig.array import WE, WEAR, WERO
@@ -30,7 +30,7 @@ def multipathd(answer: str | OSError) -> Callable[[Machine], None]:
 
 
 def neighbour(initiator: str, *, active: bool = True) -> Callable[[Machine], None]:
-    published = read(Published(frozenset(), initiators=frozenset({initiator})).entries())
+    published = read(PublishedFacts(frozenset(), initiators=frozenset({initiator})).entries())
     return lambda node: node.neighbours.append(SimpleNamespace(node="node-9", active=active, published=published))
 
 
@@ -87,7 +87,7 @@ async def test_a_lack_costs_the_promise_and_not_the_use(
     for _ in range(2):
         assert await node.mount() == "" and world.holders() == {"node-1": "none"}
         assert not world.array.keys and not world.roles()
-        (warning,) = sections.of_reservations(node.reservations, node.watch)["reservation_warnings"]
+        (warning,) = sections.reservations_section(node.reservations, node.watch)["reservation_warnings"]
         assert reason in warning and node.noticed("unreserved") == [warning]
         await node.umount()
 
@@ -108,13 +108,13 @@ async def test_what_is_no_lack_keeps_the_promise(world: World, by: str, harmless
     node = world.node("node-1", by)
     harmless(node)
     assert await node.mount() == "" and world.holders() == {"node-1": "reservation"}
-    assert sections.of_reservations(node.reservations, node.watch) == {"reservation_warnings": []}
+    assert sections.reservations_section(node.reservations, node.watch) == {"reservation_warnings": []}
 
 
 @story
-async def test_a_busy_multipathd_is_taken_at_its_last_word(world: World) -> None:
+async def test_a_busy_multipathd_is_judged_by_its_last_answer(world: World) -> None:
     node = world.node("node-1", "map")
-    await node.reservations.look([LUN])
+    await node.reservations.check_luns([LUN])
     node.multipathd.key = TimeoutError()
     assert await node.mount() == "" and world.holders() == {"node-1": "reservation"}
 
@@ -146,7 +146,7 @@ async def test_a_foreign_key_that_comes_after_the_grant_lowers_the_lease(world: 
     node = world.node("node-1")
     assert await node.lease() is None
     world.array.keys["stranger"] = 0xABC
-    assert await node.reservations.take(node.leases.values()) is None
+    assert await node.reservations.join(node.leases.values()) is None
     assert world.holders() == {"node-1": "none"} and not world.array.changes()
 
 
@@ -165,35 +165,35 @@ async def test_what_was_in_use_before_it_was_leased_is_promised_nothing(world: W
     """It may have written before the storage was told whose it is."""
     reservations = world.node("node-1").reservations
     for in_use in (True, False, True):
-        await reservations.look([LUN], in_use=in_use)
-        assert reservations.promised([LUN]) is not in_use
+        await reservations.check_luns([LUN], in_use=in_use)
+        assert reservations.can_promise([LUN]) is not in_use
 
 
 @story
 async def test_the_weakest_of_a_set_decides(world: World) -> None:
     reservations = world.node("node-1").reservations
-    await reservations.look([P1])
-    assert reservations.promised([P1]) and not reservations.promised([P1, ResourceId("wwn-b")])
+    await reservations.check_luns([P1])
+    assert reservations.can_promise([P1]) and not reservations.can_promise([P1, ResourceId("wwn-b")])
 
 
 @story
 async def test_the_settings_may_name_a_lun_as_lsblk_prints_it(world: World) -> None:
     lun, node = ResourceId("wwn-0x5000c50015ea71ac"), world.node("node-1", named="0x5000C500*")
     node.paths[0] = replace(node.paths[0], resources=(lun,))
-    await node.reservations.look([lun])
-    assert node.reservations.promised([lun])
+    await node.reservations.check_luns([lun])
+    assert node.reservations.can_promise([lun])
 
 
 @story
 async def test_a_lun_under_a_rule_that_only_watches_is_not_reserved(world: World) -> None:
     node = world.node("node-1")
-    node.devices.catalogue.watched = lambda _: True
+    node.devices.catalogue.is_audited = lambda _: True
     assert await node.mount() == "" and not world.array.commands
 
 
 def test_the_status_of_a_node_that_reserves_nothing_says_nothing_of_it(world: World) -> None:
     node = world.node("node-1", named="")
-    assert sections.of_reservations(node.reservations, node.watch) == {}
+    assert sections.reservations_section(node.reservations, node.watch) == {}
 
 
 @pytest.mark.parametrize("by", ["disk", "nvme"])

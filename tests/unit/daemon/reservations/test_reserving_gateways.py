@@ -9,7 +9,7 @@ import pytest
 from lab_reserving import LUN, P1, P2, TRANSPORTS, story
 from lab_waiting import pass_s, until
 
-from enforcer.daemon.reservations.comparison import Comparison
+from enforcer.daemon.reservations.comparison import KeyComparison
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import Mode
 from enforcer.model.reservations.roster import boot_of
@@ -34,16 +34,16 @@ class Standby:
         node, world = self.node, self.node.world
 
         async def leases():
-            return tuple(map(world.witness().held, world.records.values()))
+            return tuple(map(world.witness().with_liveness, world.records.values()))
 
         node.start()
         node.store.leases, node.store.gone_after_s = leases, DEAD_AFTER_S
-        self.comparison = Comparison(node.reservations, node.devices, node.store, node.luns, SANLOCK, node.notice)
+        self.comparison = KeyComparison(node.reservations, node.devices, node.store, node.luns, SANLOCK, node.notice)
 
     async def watches(self, seconds):
         """Let rounds pass, and tell whether the other node's key counts as missed."""
         for _ in range(int(seconds // SANLOCK.renew_s) + 1):
-            self.comparison.hear(None if self.node.cut_off else await self.node.reservations.rosters.all())
+            self.comparison.on_rosters(None if self.node.cut_off else await self.node.reservations.rosters.read_all())
             await until(lambda: len(asyncio.all_tasks()) == 1)
             pass_s(SANLOCK.renew_s)
         return bool(self.node.luns.missed.pairs)
@@ -91,7 +91,7 @@ async def test_the_lease_of_a_node_that_never_began_to_write_is_still_freed(worl
     assert await two.watches(NOTICED_S)
     await one.umount()
     assert await one.lease() is None
-    world.members[LUN.lun] = (one.reservations.member(LUN.lun).newcomer(),)
+    world.members[LUN.lun] = (one.reservations.member(LUN.lun).new_entry(),)
     one.pauses()
     assert await two.node.mount() == ""
 
@@ -118,7 +118,7 @@ async def test_a_cluster_filesystem_is_suspected_only_when_sanlock_would_call_it
 
 @pytest.mark.parametrize("away", ["store", "holder"])
 @story
-async def test_the_time_begins_anew_after_an_absence(world, away):
+async def test_the_time_restarts_after_an_absence(world, away):
     one, two = await holder_and_standby(world)
     assert not await two.watches(SANLOCK.ttl_s)
     two.node.cut_off = away == "store"
@@ -133,7 +133,7 @@ async def test_the_time_begins_anew_after_an_absence(world, away):
 
 @pytest.mark.parametrize("text", ["", "{", "7", '[["wwn-a"]]'])
 @story
-async def test_damaged_notes_are_made_anew(world, text):
+async def test_damaged_notes_are_recreated(world, text):
     _, two = await holder_and_standby(world)
     (two.node.state_dir / "missed-keys.json").write_text(text)
     (two.node.run_dir / "seen-keys.json").write_text(text)

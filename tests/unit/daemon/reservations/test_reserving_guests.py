@@ -107,7 +107,7 @@ async def test_a_guest_that_removes_its_key_from_another_host_leaves_its_neighbo
 
 
 @story
-async def test_an_idle_neighbour_is_not_in_the_way_and_its_victim_stays_out(world):
+async def test_an_idle_neighbour_does_not_block_and_its_victim_stays_out(world):
     dead, one, two = world.node("node-3"), guest(world, "node-1", "disk"), guest(world, "node-2", "disk")
     assert await dead.mount() == ""
     dead.pauses()

@@ -15,7 +15,7 @@ from lab_waiting import pass_until
 
 from enforcer.model import request_clock
 from enforcer.storage.commands import nvme
-from enforcer.storage.commands.not_now import NotNow
+from enforcer.storage.commands.not_now import StorageNotReady
 from enforcer.storage.commands.write_protection import is_protected
 from enforcer.storage.marks import medium
 from enforcer.storage.marks.reservation import PersistentReserveIn
@@ -130,8 +130,8 @@ async def test_a_scsi_command_that_reads_is_repeated_too(world, number):
 def test_other_questions_to_a_namespace_without_a_live_controller_may_be_asked_again(world):
     one = world.node("node-1", "nvme")
     drop(one.links[0], lambda *_: True, errno.EAGAIN)
-    with pytest.raises(NotNow), medium.opened(one.disks, one.top) as disk:
+    with pytest.raises(StorageNotReady), medium.open_medium(one.disks, one.top) as disk:
         disk.reserve_in(PersistentReserveIn.READ_KEYS)
     drop(one.links[0], lambda *_: True, errno.EAGAIN)
-    with pytest.raises(NotNow):
+    with pytest.raises(StorageNotReady):
         is_protected(one.disks, one.top)

@@ -12,9 +12,9 @@ import pytest
 from lab_reserving import LUN, World, story
 from lab_waiting import HANG_S, pass_s, until
 
-from enforcer.daemon.devices.lun_commands import Commands
+from enforcer.daemon.devices.lun_commands import LunCommands
 from enforcer.daemon.devices.reserved_luns import FILE
-from enforcer.daemon.reservations.lun_ports import LOOK_S, UNANSWERED
+from enforcer.daemon.reservations.lun_ports import ANSWER_S, UNANSWERED
 from enforcer.storage.reservations.keys import new_key
 from tools.rig.array import WE
 
@@ -28,7 +28,7 @@ async def test_a_path_that_hangs_is_waited_for_once_and_leaves_the_map(world: Wo
     mount = asyncio.ensure_future(node.mount())
     pass_s(0)
     await until(lambda: reached)
-    pass_s(LOOK_S)
+    pass_s(ANSWER_S)
     assert await mount == "" and node.table == [node.paths[1].dev] and node.writes() == [True]
     go_on()
 
@@ -49,7 +49,7 @@ async def test_a_late_unregistering_ends_no_reservation_that_is_in_use_again(wor
 async def test_nothing_goes_on_before_a_command_that_was_given_up_was_carried_out(world: World, command: str) -> None:
     node = world.node("node-1")
     refused, go_on = await world.given_up(command, node.mount())
-    again = await node.reservations.take(node.leases.values())
+    again = await node.reservations.join(node.leases.values())
     assert refused and again is not None and UNANSWERED in again.reason
     go_on()
     await node.answered()
@@ -73,22 +73,22 @@ async def test_an_eviction_goes_on_when_its_caller_has_given_up(world: World) ->
     assert await taker.mount() == ""
 
 
-def test_a_command_that_never_began_is_waited_for_by_nobody() -> None:
+def test_a_command_that_never_started_is_waited_for_by_nobody() -> None:
     """All threads hang in other disks, and who asked gives up before one is free."""
 
     async def story() -> None:
-        commands, free, did = Commands(), threading.Event(), list[str]()
+        commands, free, did = LunCommands(), threading.Event(), list[str]()
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         full = asyncio.create_task(asyncio.to_thread(free.wait, HANG_S))
         await asyncio.sleep(0)
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
                 await commands.run("wwn-a", lambda: did.append("late"))
-        assert not commands.unanswered("wwn-a")
+        assert not commands.is_in_flight("wwn-a")
         free.set()
         await full
         await commands.run("wwn-a", lambda: did.append("now"))
-        assert did == ["now"] and not commands.unanswered("wwn-a")
+        assert did == ["now"] and not commands.is_in_flight("wwn-a")
 
     asyncio.run(story())
 
@@ -99,14 +99,14 @@ async def test_what_an_earlier_boot_reserved_is_ended_once_unless_it_is_kept(wor
     array, node = world.array, world.node("node-1")
     array.keys = {"node-1,i,0x5": new_key("node-1", kept=kept), "node-2": new_key("node-2")}
     array.type, array.holder = WE, "node-1,i,0x5"
-    assert node.reservations.left_by_earlier_boots() == {LUN}
+    assert node.reservations.luns_to_clean_up() == {LUN}
     for lun in ("wwn-a", "of-others"):
-        await node.reservations.end_earlier(lun, nullcontext(), ())
+        await node.reservations.clean_up(lun, nullcontext(), ())
     assert bool(array.type) is kept and world.registered() == {"node-2"} | ({"node-1"} if kept else set())
-    assert node.reservations.left_by_earlier_boots() == set()
+    assert node.reservations.luns_to_clean_up() == set()
     node.start()
-    assert node.reservations.left_by_earlier_boots() == set()
-    assert world.node("node-1", boot="b3").reservations.left_by_earlier_boots() == {LUN}
+    assert node.reservations.luns_to_clean_up() == set()
+    assert world.node("node-1", boot="b3").reservations.luns_to_clean_up() == {LUN}
 
 
 @pytest.mark.parametrize("why", ["held", "in use", "no answer", "no store"])
@@ -116,16 +116,16 @@ async def test_what_may_still_be_needed_is_not_ended(world: World, why: str) -> 
     keys = {node.links[0].who: new_key("node-1")}
     world.array.keys = dict(keys)
     node.links[0].down, node.cut_off, node.uses[node.top] = why == "no answer", why == "no store", why == "in use"
-    await node.reservations.end_earlier("wwn-a", nullcontext(), [LUN] if why == "held" else [])
+    await node.reservations.clean_up("wwn-a", nullcontext(), [LUN] if why == "held" else [])
     assert world.array.keys == keys
-    assert node.reservations.left_by_earlier_boots() == ({LUN} if why in ("held", "in use") else set())
+    assert node.reservations.luns_to_clean_up() == ({LUN} if why in ("held", "in use") else set())
 
 
 @story
 async def test_what_cannot_be_written_down_is_not_reserved(world: World) -> None:
     """The next daemon of this boot would not know that it has to look after it."""
     node = world.node("node-1")
-    assert await node.lease() is None and not node.luns.noted
+    assert await node.lease() is None and not node.luns.may_have_registered
     (node.run_dir / FILE).mkdir()  # a full disk, say
-    denied = await node.reservations.take(node.leases.values())
+    denied = await node.reservations.join(node.leases.values())
     assert denied is not None and "cannot record its reservation" in denied.reason and world.array.keys == {}

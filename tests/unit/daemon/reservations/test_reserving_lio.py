@@ -10,8 +10,8 @@ from lab_reserving import LUN, P1, P2, P3, story
 from lab_waiting import pass_s, until
 
 from enforcer.daemon.reservations.lun_ports import ABORT_S
-from enforcer.daemon.reservations.method import choose
-from enforcer.daemon.reservations.trial import Trial
+from enforcer.daemon.reservations.method import choose_method
+from enforcer.daemon.reservations.trial import ReservationTrial
 from enforcer.model.lease import Guarantee
 from enforcer.model.reservations.roster import boot_of
 from enforcer.settings.eviction import Eviction
@@ -62,10 +62,10 @@ def stalls(holder):
 )
 def test_any_sign_of_lio_counts_unless_the_setting_decides(tmp_path, lun, attributes, eviction, why):
     show(tmp_path, "sda", ISCSI, **attributes)
-    method = choose(Eviction.AUTO, lun, tmp_path, ["gone", "sda"])
-    assert method.eviction == eviction and method.why.startswith(why)
+    method = choose_method(Eviction.AUTO, lun, tmp_path, ["gone", "sda"])
+    assert method.eviction == eviction and method.reason.startswith(why)
     for setting in (Eviction.ABORT, Eviction.RESET):
-        assert choose(setting, lun, tmp_path, ["sda"]).eviction is setting
+        assert choose_method(setting, lun, tmp_path, ["sda"]).eviction is setting
 
 
 @pytest.mark.parametrize(
@@ -82,8 +82,8 @@ def test_a_guest_is_the_initiator_only_with_its_own_login(tmp_path, wire, flags,
     show(tmp_path, "sda", wire)
     (tmp_path / "proc").mkdir()
     (tmp_path / "proc/cpuinfo").write_text(f"processor : 0\nflags : fpu {flags}\n")
-    assert choose(Eviction.AUTO, "wwn-0x61", tmp_path, ["gone", "sda"]).passed_through is passed
-    assert not choose(Eviction.RESET, "wwn-0x61", tmp_path, ["sda"]).passed_through
+    assert choose_method(Eviction.AUTO, "wwn-0x61", tmp_path, ["gone", "sda"]).passed_through is passed
+    assert not choose_method(Eviction.RESET, "wwn-0x61", tmp_path, ["sda"]).passed_through
 
 
 @pytest.mark.parametrize("by", ["disk", "map"])
@@ -164,7 +164,7 @@ async def test_a_guest_evicts_a_lone_holder_but_not_while_its_own_command_is_pen
     busy.write_text("1\n")
     pass_s(0)
     mount = asyncio.create_task(taker.mount(resource))
-    await until(lambda: taker.reservations.member(LUN.lun)._tried)
+    await until(lambda: taker.reservations.member(LUN.lun)._probed)
     pass_s(ABORT_S / 2)
     assert "has not answered" in await mount
     assert world.roles()["node-1"] == "writer" and "node-1" in world.registered()
@@ -202,7 +202,7 @@ async def test_a_guest_takes_no_reset_for_proof(world, lio):
 async def test_a_trial_names_and_tries_the_command_that_applies(world, wire, eviction, works):
     (node,) = nodes(world, 1, "map", wire)
     world.array.unknown = set() if works else {eviction}
-    found = await Trial(node.reservations, world.hold(node.me, LUN, Guarantee.NONE)).run()
+    found = await ReservationTrial(node.reservations, world.hold(node.me, LUN, Guarantee.NONE)).run()
     assert (found.fit, found.eviction, found.evicts_beside_others) == (works, eviction, wire == ISCSI)
     assert {"abort", "reset"} & {*world.array.changes()} == {eviction} and not world.array.keys
 

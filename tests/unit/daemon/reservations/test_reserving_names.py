@@ -10,11 +10,11 @@ import pytest
 from lab_node import DISK, SECOND, disk, make_node, run
 from lab_reserving import LUN, story
 
-from enforcer.daemon.reservations.entries import Entries
-from enforcer.model.disks.disk_facts import Published
+from enforcer.daemon.reservations.entries import UnmatchedEntries
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.policy.lun_masks import LunMasks
-from enforcer.policy.steps import Step, StepKind
+from enforcer.policy.steps import PrepareStep, StepKind
 
 DIGITS = "6001405abcdef0123456789abcdef012"
 WWN, OTHER, FAR = f"wwn-0x{DIGITS}", "wwn-0x5000c50015ea71ac", "wwn-0x5000c500aaaaaaaa"
@@ -36,12 +36,12 @@ UUID = "5a4d45c1-0000-4000-8000-0123456789ab"
     ],
 )
 def test_each_spelling_names_its_lun_and_no_other(entry, lun):
-    assert LunMasks([entry]).fit(lun) and not LunMasks([entry]).fit(OTHER)
+    assert LunMasks([entry]).matches(lun) and not LunMasks([entry]).matches(OTHER)
 
 
 @pytest.mark.parametrize("entry", ["mpatha", "mpath*", "/dev/mapper/*", "/dev/mapper/S*", "sd*", f"{WWN}-part1"])
 def test_a_name_that_may_be_another_disk_on_the_next_node_names_none(entry):
-    assert not LunMasks([entry]).fit_any({WWN, "scsi-IET_00010001", "eui-0025385b71b07e2f"})
+    assert not LunMasks([entry]).matches_any({WWN, "scsi-IET_00010001", "eui-0025385b71b07e2f"})
 
 
 @story
@@ -64,15 +64,15 @@ async def test_a_namespace_is_reserved_by_the_identifier_that_multipath_prefers(
     ],
 )
 @story
-async def test_no_reservation_begins_that_an_older_node_with_the_same_entry_could_not_end(
+async def test_no_reservation_starts_that_an_older_node_with_the_same_entry_could_not_end(
     world, by, entry, version, guarantee
 ):
     one = world.node("node-1", by, named=entry)
     one.paths[:] = [replace(path, former=(ResourceId(WWN),)) for path in one.paths]
-    published = Published(frozenset({LUN.lun}), version=version, reserves=True)
+    published = PublishedFacts(frozenset({LUN.lun}), version=version, reserves=True)
     one.neighbours.append(SimpleNamespace(node="node-9", active=False, published=published))
     assert await one.mount() == "" and all(one.writes()) and world.holders() == {"node-1": guarantee}
-    assert ("upgrade that node" in one.reservations.trouble[LUN.lun]) == (not world.array.type)
+    assert ("upgrade that node" in one.reservations.problems[LUN.lun]) == (not world.array.type)
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def node(tmp_path, monkeypatch):
 
 
 def found(node, *entries):
-    return Entries(LunMasks(entries), node.devices, node.current, node.sysfs).findings()
+    return UnmatchedEntries(LunMasks(entries), node.devices, node.current, node.sysfs).findings()
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_mask_may_wait_for_later_luns_only_while_each_leased_one_is_named(node
 
 def test_the_finding_waits_for_the_other_nodes_and_goes_when_one_sees_the_lun(tmp_path, monkeypatch):
     node = make_node(tmp_path, monkeypatch)
-    entries = Entries(LunMasks([FAR]), node.devices, node.current, node.sysfs)
+    entries = UnmatchedEntries(LunMasks([FAR]), node.devices, node.current, node.sysfs)
     node.devices.other_nodes._seen_by = None
     assert not entries.findings()
     run(node.devices.classifier.set_seen_by({}))
@@ -135,7 +135,7 @@ def test_the_finding_waits_for_the_other_nodes_and_goes_when_one_sees_the_lun(tm
 
 
 def test_a_lun_that_a_rule_attaches_is_not_missed_between_its_uses(node):
-    rule = replace(node.policy.rules[0], prepare=(Step(StepKind.ISCSI, ("iqn.2026.san",)),))
+    rule = replace(node.policy.rules[0], prepare=(PrepareStep(StepKind.ISCSI, ("iqn.2026.san",)),))
     node.policy = replace(node.policy, rules=(rule,))
     assert not found(node, "wwn-0x2222222222222222")
     assert found(node, "mpatha") and found(node, f"wwn-0x3{DIGITS}")

@@ -40,8 +40,8 @@ async def by_drain(node):
 
 async def by_detach(node):
     node.luns.keys.add(LUN.lun)
-    await node.luns.keys.saved(LUN.lun)
-    return leftovers(node).give_up_keys()
+    await node.luns.keys.wait_saved(LUN.lun)
+    return leftovers(node).remove_keys()
 
 
 async def by_clear(node):
@@ -154,7 +154,7 @@ async def test_what_an_older_version_has_left_is_ended(world, way, kind):
 
 @each_way
 @story
-async def test_no_way_reports_success_while_the_reservation_stays(world, way):
+async def test_no_method_reports_success_while_the_reservation_stays(world, way):
     world.array.leave_behind(new_key("one"), WE)
     world.array.ignored.add("release")
     said = await way(node := world.node("one"))
@@ -234,7 +234,7 @@ async def test_the_next_boot_ends_what_a_crash_after_any_command_has_left(tmp_pa
 
         with mock.patch.object(world.array, "change", until_the_crash):
             await node.umount(resource)
-        await node.luns.keys.saved(LUN.lun)
+        await node.luns.keys.wait_saved(LUN.lun)
         rebooted = world.node("one", boot="second", named="")
         rebooted.links[0].who = "a new login"
         if await way(rebooted):  # with two registrations, the keys may shift

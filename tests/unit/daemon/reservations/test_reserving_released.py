@@ -7,7 +7,7 @@ import pytest
 from lab_reserving import LUN, Machine, World, story
 
 from enforcer.model.lease import Guarantee, Lease
-from enforcer.model.reservations.reservation import Kind
+from enforcer.model.reservations.reservation import ReservationType
 from enforcer.storage.reservations import commands
 from enforcer.storage.reservations.keys import key_of_node
 
@@ -20,10 +20,10 @@ def key_of(lease: Lease, *, kept: bool) -> int:
 def holder_of_0_2(world: World, *, kept: bool = False) -> Machine:
     node = world.node("node-1")
     lease = node.leases[LUN] = world.hold(node.me, LUN, Guarantee.RESERVATION)
-    node.luns.over(LUN.lun)
-    with commands.opened(node.disks, node.top) as port:
+    node.luns.record_in_this_boot(LUN.lun)
+    with commands.open_port(node.disks, node.top) as port:
         port.register(key_of(lease, kept=kept), persist=False)
-        assert port.reserve(key_of(lease, kept=kept), Kind.WE)
+        assert port.reserve(key_of(lease, kept=kept), ReservationType.WE)
     node.uses[node.top] = 1
     return node
 

@@ -13,7 +13,7 @@ from lab_waiting import LONG_S, pass_until
 from enforcer.daemon.reservations import membership
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Guarantee
-from enforcer.stores.claims import refusal
+from enforcer.stores.claims import make_refusal
 from tools.rig.array import Array
 
 whole_or_part = pytest.mark.parametrize("resource", [LUN, P1], ids=["WERO", "WEAR"])
@@ -152,8 +152,8 @@ async def test_a_holder_keeps_all_its_luns_if_one_cannot_be_taken(world):
     assert await one.mount() == ""
     world.hold(one.me, ResourceId("z-unseen"), Guarantee.RESERVATION)
     one.pauses()
-    assert await two.reservations.look([LUN]) is None
-    denied = refusal(tuple(map(world.witness().held, world.records.values())))
+    assert await two.reservations.check_luns([LUN]) is None
+    denied = make_refusal(tuple(map(world.witness().with_liveness, world.records.values())))
     assert "does not name it" in (await two.reservations.evict(denied, [LUN], LONG_S)).reason
     assert world.roles() == {"node-1": "writer"}
 

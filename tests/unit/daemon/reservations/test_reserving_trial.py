@@ -14,7 +14,7 @@ from lab_reserving import LUN, TRANSPORTS, story
 from lab_waiting import LONG_S, until
 
 from enforcer.daemon.reservations import trial
-from enforcer.daemon.reservations.trial import Trial
+from enforcer.daemon.reservations.trial import ReservationTrial
 from enforcer.daemon.status.trial_verb import TrialVerb
 from enforcer.model.lease import Granted, Guarantee
 from enforcer.policy.rules import RuleMode
@@ -25,7 +25,7 @@ everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 
 
 def trial_of(node):
-    return Trial(node.reservations, node.world.hold(node.me, LUN, Guarantee.NONE))
+    return ReservationTrial(node.reservations, node.world.hold(node.me, LUN, Guarantee.NONE))
 
 
 def failed(found):
@@ -164,13 +164,13 @@ async def test_nothing_is_reserved_once_the_lease_has_gone(world):
 @everywhere
 @story
 async def test_a_command_that_lands_after_the_trial_is_undone(world, by, monkeypatch):
-    monkeypatch.setattr(trial, "AGAIN_S", 0)
+    monkeypatch.setattr(trial, "RETRY_S", 0)
     attempt = trial_of(node := world.node("node-1", by))
     found, go_on = await world.given_up("reserve", attempt.run())
     assert not found.fit and "may keep a key" in failed(found)["clean"]
     go_on()
     await node.answered()
-    sweep = asyncio.create_task(attempt.sweep())
+    sweep = asyncio.create_task(attempt.remove_leftovers())
     await until(lambda: not world.array.keys)
     await node.round()
     await sweep
@@ -188,7 +188,7 @@ async def test_the_next_daemon_removes_the_keys_of_one_that_was_killed(world, by
     world.array.type, (world.array.keys, world.array.holder, members) = WERO, at_death
     world.members.update(members)
     node.start(named="")
-    await node.reservations.give_up(world.records[LUN, "node-1"])
+    await node.reservations.leave(world.records[LUN, "node-1"])
     assert left(world) == (0, {}, {}, [])
 
 
@@ -203,7 +203,7 @@ def array(node):
 
 def verb(node, store=None):
     return TrialVerb(
-        node.devices.catalogue, node.leases.idle, node.reservations(), store or node.store, lambda *_: None
+        node.devices.catalogue, node.leases.idle_luns, node.reservations(), store or node.store, lambda *_: None
     )
 
 
@@ -269,7 +269,7 @@ async def test_a_lun_that_may_be_in_use_is_refused(node, array, case, said, monk
         node.add(replace(node.there[PART], system="holds /usr"))
     if case == "unreadable":
         # This open always fails, so no file is left to close.
-        monkeypatch.setattr("enforcer.daemon.checks.marks.look", lambda *_, **__: open("/"))  # noqa: SIM115, raises
+        monkeypatch.setattr("enforcer.daemon.checks.marks.read_all_marks", lambda *_, **__: open("/"))  # noqa: SIM115, raises
     node.store.out_of_reach, before = case == "no store", dict(node.store.records)
     with pytest.raises(EnforcerError, match=said):
         await verb(node).answer({"lun": A.lun})

@@ -10,7 +10,7 @@ from lab_reserving import LUN, MAP, P1, P2, TRANSPORTS, Machine, World, story
 
 from enforcer.daemon.reservations.joining import DEPOSED
 from enforcer.linux.files import fs_shutdown
-from enforcer.model.reservations.roster import Role
+from enforcer.model.reservations.roster import RosterRole
 
 everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 
@@ -19,7 +19,7 @@ everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 def shut_down(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The devices whose filesystems were shut down."""
     done: list[str] = []
-    monkeypatch.setattr(fs_shutdown, "reachable", lambda devices, _root: [(dev, "/srv") for dev in devices])
+    monkeypatch.setattr(fs_shutdown, "reachable_mounts", lambda devices, _root: [(dev, "/srv") for dev in devices])
     monkeypatch.setattr(fs_shutdown, "shut_down", lambda dev, _path: done.append(dev))
     return done
 
@@ -110,7 +110,7 @@ async def test_the_next_daemon_goes_on_under_the_same_key(world: World, by: str)
     keys = dict(world.array.keys)
     node.start()
     await node.round()
-    assert node.reservations.writes(LUN.lun) and world.array.keys == keys and not node.notices
+    assert node.reservations.is_writer(LUN.lun) and world.array.keys == keys and not node.notices
 
 
 @story
@@ -120,7 +120,7 @@ async def test_a_member_that_a_restored_store_has_lost_is_not_preempted_and_ente
     world.members.clear()
     assert await two.mount(P2) == "" and all(one.writes())
     await one.round()
-    assert world.roles() == {"node-1": Role.WRITER, "node-2": Role.WRITER}
+    assert world.roles() == {"node-1": RosterRole.WRITER, "node-2": RosterRole.WRITER}
 
 
 # -- the paths of a map ----------------------------------------------------------------------------------------------
@@ -216,4 +216,4 @@ async def test_the_map_of_a_node_that_does_not_write_takes_any_path(world: World
     node = await holding(world)
     await node.umount()
     node.plug()
-    assert await node.reservations.admit(MAP, node.paths) == "" and not world.array.keys
+    assert await node.reservations.admit_paths(MAP, node.paths) == "" and not world.array.keys

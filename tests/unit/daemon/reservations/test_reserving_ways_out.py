@@ -15,11 +15,11 @@ from lab_control import Daemon
 from lab_day import fits
 from lab_reserving import LUN, MAP, P1, P2, TRANSPORTS, World, story
 
-from enforcer.cli.clear_keys import ClearKeys
+from enforcer.cli.clear_keys import KeyClearer
 from enforcer.cli.main import main
-from enforcer.daemon.offline.leftovers import Leftovers
-from enforcer.daemon.status.left_verb import LeftVerb
-from enforcer.frontend.control_client import Client
+from enforcer.daemon.offline.leftovers import StorageLeftovers
+from enforcer.daemon.status.left_verb import LeftoverKeysVerb
+from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install import layout, package
 from enforcer.model.reservations.roster import boot_of
@@ -42,8 +42,8 @@ def leftovers(node, name=""):
     text = (
         f'[node]\nname = "{name or node.name}"\n[paths]\nrun_dir = "{node.run_dir}"\nstate_dir = "{node.state_dir}"\n'
     )
-    node.disks.uses = lambda: {dev: Usage(mounted_at=["/srv"]) for dev, count in node.uses.items() if count}
-    made = Leftovers(parse(text), node.disks, node.multipathd)
+    node.disks.scan_uses = lambda: {dev: Usage(mounted_at=["/srv"]) for dev, count in node.uses.items() if count}
+    made = StorageLeftovers(parse(text), node.disks, node.multipathd)
     made.devices = tuple(node.all_devices())
     return made
 
@@ -51,11 +51,9 @@ def leftovers(node, name=""):
 def verb(node):
     leases = SimpleNamespace(
         held=lambda: [(lease, None) for lease in node.leases.values()],
-        releases=SimpleNamespace(
-            try_release=lambda r: node.reservations.end_earlier(r.lun, nullcontext(), node.leases)
-        ),
+        releases=SimpleNamespace(try_release=lambda r: node.reservations.clean_up(r.lun, nullcontext(), node.leases)),
     )
-    return LeftVerb(node.reservations, leases, node.luns.keys)
+    return LeftoverKeysVerb(node.reservations, leases, node.luns.keys)
 
 
 def clear(node, answer="yes\n", *, force=False, socket="/nonexistent"):
@@ -63,7 +61,7 @@ def clear(node, answer="yes\n", *, force=False, socket="/nonexistent"):
     said = io.StringIO()
     answers = io.StringIO(answer) if isinstance(answer, str) else answer
     try:
-        ClearKeys(leftovers(node), LUN.lun, ["one"], Client(socket), Output(said), record=lambda *_: None).run(
+        KeyClearer(leftovers(node), LUN.lun, ["one"], ControlClient(socket), Output(said), record=lambda *_: None).run(
             force=force, answers=answers
         )
     except EnforcerError as error:
@@ -89,11 +87,11 @@ async def taken_over(world, by="disk"):
 async def test_keys_stay_under_a_use_and_go_after_it(world, by):
     one, stranger = world.node("one", by), world.node("stranger", by)
     assert not await one.mount()
-    (left,) = leftovers(one).give_up_keys()
+    (left,) = leftovers(one).remove_keys()
     assert left.stands and "is mounted at /srv" in left.why and left.remedy.endswith("reservation clear wwn-a")
     assert all(one.writes()) and not any(stranger.writes())
     one.uses.clear()
-    assert leftovers(one).give_up_keys() == []
+    assert leftovers(one).remove_keys() == []
     assert world.array.keys == {} and all(stranger.writes())
 
 
@@ -103,14 +101,14 @@ async def test_a_claim_that_no_list_shows_is_a_use(world):
     assert not await one.mount()
     one.uses.clear()
     one.disks.fail(Does.CLAIM, one.top, 16)
-    assert "sda is claimed" in leftovers(one).give_up_keys()[0].why
+    assert "sda is claimed" in leftovers(one).remove_keys()[0].why
 
 
 @every_transport
 @story
 async def test_keys_stay_while_an_evicted_boot_may_write(world, by):
     one, two = await taken_over(world, by)
-    (left,) = leftovers(two).give_up_keys()
+    (left,) = leftovers(two).remove_keys()
     assert left.stands and "one was evicted" in left.why
     assert not any(one.writes())
 
@@ -123,14 +121,14 @@ async def test_a_shared_reservation_stays_because_another_node_may_have_evicted_
     assert not await three.mount(P2)
     await three.umount(P2)
     one.uses.clear()
-    assert leftovers(one).give_up_keys()[0].stands
+    assert leftovers(one).remove_keys()[0].stands
     assert not any(two.writes())
 
 
 @story
 async def test_keys_of_an_earlier_boot_stay_because_nobody_knows_whom_they_hold_back(world):
     one, _ = await taken_over(world)
-    (left,) = leftovers(world.node("two", boot="second")).give_up_keys()
+    (left,) = leftovers(world.node("two", boot="second")).remove_keys()
     assert left.stands and not any(one.writes())
 
 
@@ -139,9 +137,9 @@ async def test_a_key_that_holds_nothing_goes_and_the_holder_writes_on(world):
     one, two = world.node("one", "map"), world.node("two")
     assert not await one.mount()
     two.luns.keys.add(LUN.lun)
-    await two.luns.keys.saved(LUN.lun)
+    await two.luns.keys.wait_saved(LUN.lun)
     world.array.keys[two.links[0].who] = new_key("two")
-    assert leftovers(two).give_up_keys() == []
+    assert leftovers(two).remove_keys() == []
     assert world.registered() == {"one"} and all(one.writes())
 
 
@@ -149,20 +147,22 @@ async def test_a_key_that_holds_nothing_goes_and_the_holder_writes_on(world):
 async def test_the_note_knows_the_key_if_the_settings_do_not_know_the_node(world):
     one = world.node("one")
     assert not await one.mount()
-    assert leftovers(one, "hostname").give_up_keys()[0].stands
+    assert leftovers(one, "hostname").remove_keys()[0].stands
 
 
 @story
-async def test_a_key_stays_if_it_gets_the_reservation_while_the_uses_are_looked_at(world):
+async def test_a_key_stays_if_it_gets_the_reservation_while_the_uses_are_scanned(world):
     one, two = world.node("one"), world.node("two")
     assert not await one.mount()
     two.luns.keys.add(LUN.lun)
-    await two.luns.keys.saved(LUN.lun)
+    await two.luns.keys.wait_saved(LUN.lun)
     who = two.links[0].who
     world.array.keys[who] = key = new_key("two")
     way = leftovers(two)
-    two.disks.uses = lambda: world.array.preempt(who, key, world.array.keys[one.links[0].who], 1, abort=True) and {}
-    assert way.give_up_keys() and not any(one.writes())
+    two.disks.scan_uses = lambda: (
+        world.array.preempt(who, key, world.array.keys[one.links[0].who], 1, abort=True) and {}
+    )
+    assert way.remove_keys() and not any(one.writes())
 
 
 @story
@@ -171,7 +171,7 @@ async def test_a_foreign_key_is_named_as_the_reason(world):
     assert not await one.mount()
     one.uses.clear()
     world.array.keys["fence_scsi"] = 0xABC0001
-    assert "another program" in leftovers(one).give_up_keys(only_look=True)[0].why
+    assert "another program" in leftovers(one).remove_keys(only_look=True)[0].why
 
 
 @story
@@ -180,11 +180,11 @@ async def test_a_lun_that_was_left_and_then_unmapped_is_not_named(world):
     assert not await one.mount()
     await one.umount()
     one.links[0].down = True
-    assert leftovers(one).give_up_keys() == [] and await verb(one).give_up({}) == {"reservations_left": []}
+    assert leftovers(one).remove_keys() == [] and await verb(one).give_up({}) == {"reservations_left": []}
 
 
 def test_a_node_that_has_never_reserved_asks_no_disk(world):
-    assert leftovers(world.node("one")).give_up_keys() == [] and world.array.commands == []
+    assert leftovers(world.node("one")).remove_keys() == [] and world.array.commands == []
 
 
 @story
@@ -203,7 +203,7 @@ async def test_a_withheld_path_comes_back_only_when_the_keys_have_gone(world):
 
     def way_out():
         way = leftovers(one)
-        return list(way.give_back_devices(way.give_up_keys()))
+        return list(way.restore_devices(way.remove_keys()))
 
     (said,) = await asyncio.to_thread(way_out)
     assert said.endswith("multipathd add path sdb") and added == []
@@ -211,11 +211,11 @@ async def test_a_withheld_path_comes_back_only_when_the_keys_have_gone(world):
     assert await asyncio.to_thread(way_out) == [] and added == ["add path sdb"]
 
 
-def test_a_way_out_names_the_flag_of_a_mounted_replica(world):
+def test_an_offline_command_names_the_flag_of_a_mounted_replica(world):
     one = world.node("node-1")
     (one.run_dir / "replicas").mkdir()
     (one.run_dir / "replicas/8:0").touch()
-    (said,) = leftovers(one).give_back_devices([])
+    (said,) = leftovers(one).restore_devices([])
     assert said.endswith("blockdev --setrw /dev/block/8:0")
 
 
@@ -237,7 +237,7 @@ async def test_status_and_drain_name_a_reservation_until_the_evicted_boot_is_ove
 
 
 @story
-async def test_neither_a_writer_nor_an_evicted_node_is_told_of_a_reservation_that_stays(world):
+async def test_neither_a_writer_nor_an_evicted_node_is_notified_of_a_reservation_that_stays(world):
     one, two = world.node("one"), world.node("two")
     assert not await one.mount()
     assert verb(one).status() == {}
@@ -259,7 +259,7 @@ async def test_a_node_without_the_setting_gives_its_keys_up_when_nothing_needs_t
     world.fenced.add(boot_of(one.me))
     await two.round()
     assert world.array.keys == {} and verb(two).status() == {}
-    assert not world.node("two", by, boot="third", named="").reservations.wanted
+    assert not world.node("two", by, boot="third", named="").reservations.is_enabled
 
 
 # -- the removal of the package --------------------------------------------------------------------------------------
@@ -280,8 +280,8 @@ def removal(tmp_path, monkeypatch, capsys):
 
     def remove(node):
         paths = parse(f'[paths]\nrun_dir = "{node.run_dir}"\nbpffs = "{tmp_path}/pins"\n')
-        monkeypatch.setattr(package.settings, "for_repair", lambda: paths)
-        monkeypatch.setattr(package, "Leftovers", lambda _: leftovers(node))
+        monkeypatch.setattr(package.settings, "load_for_repair", lambda: paths)
+        monkeypatch.setattr(package, "StorageLeftovers", lambda _: leftovers(node))
         (log := tmp_path / "systemctl.log").write_text("")
         return package.main(["remove"]), capsys.readouterr().err, log.read_text()
 
@@ -349,7 +349,7 @@ async def test_the_command_finds_the_lun_and_prints_json(recorded_commands, worl
     (key,) = world.array.keys.values()
     made = leftovers(two)
     made.devices = (replace(two.paths[0], aliases=(LUN.lun,)),)
-    monkeypatch.setattr("enforcer.daemon.offline.leftovers.Leftovers", lambda _: made)
+    monkeypatch.setattr("enforcer.daemon.offline.leftovers.StorageLeftovers", lambda _: made)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     assert main(["reservation", "clear", LUN.lun, "--yes", "--json", "--socket", "/nonexistent"]) == 0
     assert recorded_commands == ["enforcer reservation clear"]

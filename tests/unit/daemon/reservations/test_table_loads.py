@@ -30,7 +30,7 @@ def test_each_of_two_loads_counts_until_it_has_ended_and_not_for_a_later_thread_
         loads = table_loads.TableLoads(SimpleNamespace(root=tmp_path))
         for tid, path in ((7, SDA), (8, SDB)):
             show(tmp_path, tid, LOADS)
-            loads.begin(tid, 0x1000, [path])
+            loads.record_load(tid, 0x1000, [path])
         await asyncio.sleep(0.01)
         assert not await has_ended(loads, SDA) and not await has_ended(loads, SDB)
         (tmp_path / "proc/7/syscall").unlink()

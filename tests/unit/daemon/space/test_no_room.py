@@ -17,18 +17,18 @@ from enforcer.audit import writer
 from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.config import last_policy
-from enforcer.daemon.config.reload import Configuration
+from enforcer.daemon.config.reload import DaemonConfiguration
 from enforcer.daemon.devices.guard.guarded_swap import GuardedSwap
-from enforcer.daemon.devices.outdated_stacks import Outdated, OutdatedStacks
+from enforcer.daemon.devices.outdated_stacks import OutdatedLayer, OutdatedStacks
 from enforcer.daemon.space import findings, upkeep
-from enforcer.keeper.in_force import InForce
+from enforcer.keeper.in_force import KeeperStatePublisher
 from enforcer.linux.files import atomic_file, late_writes, reserve, room
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Holder
 from enforcer.node.keeper_state import read_state
 from enforcer.node.machine import Machine
 from enforcer.storage.reservations.key_notes import KeyNote, KeyNotes
-from enforcer.storage.usage.running_stacks import Kind, Running
+from enforcer.storage.usage.running_stacks import RunningStack, RunningStackKind
 
 ORIGIN = Origin("node-1", "boot-1")
 DEV = DevNum(8, 0)
@@ -44,14 +44,14 @@ def configured(place: Path) -> settings.Settings:
 
 def boots(place: Path) -> Written:
     machine = Machine(Holder("node-1", "boot-1", ""), place)
-    machine.remember()
+    machine.record_boot()
     return machine, lambda: Machine(Holder("node-2", "boot-1", ""), place).former_names
 
 
 def last_files(place: Path) -> Written:
     chosen = configured(place)
-    files = last_policy.file_for(chosen), settings.last_copy(chosen.file)
-    return Configuration(chosen, audit_only=False, policy_given=False), lambda: all(map(Path.exists, files))
+    files = last_policy.file_for(chosen), settings.last_copy_path(chosen.file)
+    return DaemonConfiguration(chosen, audit_only=False, policy_given=False), lambda: all(map(Path.exists, files))
 
 
 def keys(place: Path) -> Written:
@@ -63,20 +63,22 @@ def keys(place: Path) -> Written:
 
 def outdated_stacks(place: Path) -> Written:
     stacks = OutdatedStacks(place / "outdated.json", "boot-1")
-    stacks.replace([Outdated(Running(Kind.MAP, "map", "vg-a", (DEV,), (), "", None), "node-2", 0)])
+    stacks.replace(
+        [OutdatedLayer(RunningStack(RunningStackKind.MAP, "map", "vg-a", (DEV,), (), "", None), "node-2", 0)]
+    )
     return stacks, lambda: len(OutdatedStacks(place / "outdated.json", "boot-1"))
 
 
 def guarded_swap(place: Path) -> Written:
     swap = GuardedSwap(lambda _: True, place)
     swap.was_guarded(DEV)
-    swap.looked(at_everything=True)
+    swap.finish_scan(complete=True)
     return swap, lambda: GuardedSwap(lambda _: False, place).was_guarded(DEV)
 
 
 def keeper_state(place: Path) -> Written:
-    in_force = InForce(configured(place))
-    in_force.begin()
+    in_force = KeeperStatePublisher(configured(place))
+    in_force.start()
     return in_force, lambda: read_state(place).pid
 
 
@@ -85,8 +87,8 @@ def no_room(*_: object, **__: object) -> None:
 
 
 @pytest.mark.parametrize("write", [boots, last_files, keys, outdated_stacks, guarded_swap, keeper_state])
-def test_a_file_is_written_when_there_is_room_again(tmp_path, monkeypatch, write):
-    monkeypatch.setattr(late_writes, "AGAIN_S", 0.01)
+def test_a_file_is_written_when_there_is_space_again(tmp_path, monkeypatch, write):
+    monkeypatch.setattr(late_writes, "RETRY_S", 0.01)
     with monkeypatch.context() as full:
         full.setattr(atomic_file, "write", no_room)
         _writer, is_found = write(tmp_path)
@@ -94,9 +96,9 @@ def test_a_file_is_written_when_there_is_room_again(tmp_path, monkeypatch, write
     wait_for(is_found)
 
 
-def test_a_directory_and_its_reserve_are_made_when_there_is_room_again(tmp_path, monkeypatch):
+def test_a_directory_and_its_reserve_are_made_when_there_is_space_again(tmp_path, monkeypatch):
     state_dir = tmp_path / "state"
-    monkeypatch.setattr(room, "AGAIN_S", 0.01)
+    monkeypatch.setattr(room, "RETRY_S", 0.01)
 
     async def scenario():
         with monkeypatch.context() as full:
@@ -113,13 +115,13 @@ def test_a_directory_and_its_reserve_are_made_when_there_is_room_again(tmp_path,
 def test_a_log_that_cannot_be_written_is_a_finding_until_it_can(tmp_path):
     log_dir = tmp_path / "log"
     log = AuditLog(log_dir / "audit.jsonl", ORIGIN)
-    assert not findings.of_audit_log(log, log_dir)
+    assert not findings.audit_log_findings(log, log_dir)
     log.submit(notice(ORIGIN, "start", "lost", {}))
-    wait_for(lambda: findings.of_audit_log(log, log_dir))
-    (found,) = findings.of_audit_log(log, log_dir)
+    wait_for(lambda: findings.audit_log_findings(log, log_dir))
+    (found,) = findings.audit_log_findings(log, log_dir)
     assert found.code == "audit-log-loses" and "No such file" in found.message and str(log_dir) in found.remedy
     log_dir.mkdir()
-    wait_for(lambda: not findings.of_audit_log(log, log_dir))
+    wait_for(lambda: not findings.audit_log_findings(log, log_dir))
     assert log.close(LONG_S)
 
 
@@ -129,8 +131,8 @@ def test_a_log_that_has_dropped_a_flood_is_a_finding_until_it_is_rotated(tmp_pat
     for _ in range(30):
         log.submit(notice(ORIGIN, "flood", "one of many", {}))
     wait_for(lambda: log.counters()["written"] - log.counters()["gaps"] == 30)
-    assert ["logrotate" in each.remedy for each in findings.of_audit_log(log, tmp_path)] == [True]
+    assert ["logrotate" in each.remedy for each in findings.audit_log_findings(log, tmp_path)] == [True]
     for file in [*tmp_path.iterdir()]:
         file.rename(f"{file}.1")
-    wait_for(lambda: not findings.of_audit_log(log, tmp_path))
+    wait_for(lambda: not findings.audit_log_findings(log, tmp_path))
     assert log.close(LONG_S)

@@ -12,30 +12,30 @@ from typing import Any
 import pytest
 from lab_node import ME, PART, SECOND, B, Node, run
 
-from enforcer.cluster.view import ClusterView, NoCluster, Opinion, Quorum, Stance, Use
-from enforcer.daemon.status.layers import Sign
+from enforcer.cluster.view import ClusterView, NoCluster, Opinion, OpinionKind, Quorum, UseQuery
+from enforcer.daemon.status.layers import ObservedMark
 from enforcer.daemon.status.layers_verb import LayersVerb
 from enforcer.daemon.status.own_devices import OwnDevices
-from enforcer.daemon.status.readers import Looking, OnDisk
+from enforcer.daemon.status.readers import DiskInspection, LayerReader
 from enforcer.model import manager_names
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.lease import NodeRecord
-from enforcer.storage.usage.scan import Usage, Writer
+from enforcer.storage.usage.scan import Usage, WritingProcess
 from enforcer.stores.board import DoubleUse
 from enforcer.util.errors import UsageError
 
-MMP = Sign("ext4-mmp", "node-9\x1b", "its MMP block: mounted on node-9\x1b", moves=True)
+MMP = ObservedMark("ext4-mmp", "node-9\x1b", "its MMP block: mounted on node-9\x1b", moves=True)
 
 
-class Disks(Looking):
+class Disks(LayerReader):
     """Finds on each disk what ``signs`` says."""
 
     def __init__(self, node: Node) -> None:
         super().__init__("node-1", node.disks)
-        self.signs: dict[DevNum, OnDisk] = {}
+        self.signs: dict[DevNum, DiskInspection] = {}
 
-    async def disks(self, devices: Sequence[Device]) -> dict[DevNum, OnDisk]:
-        return {each.dev: self.signs.get(each.dev, OnDisk()) for each in devices}
+    async def read_disks(self, devices: Sequence[Device]) -> dict[DevNum, DiskInspection]:
+        return {each.dev: self.signs.get(each.dev, DiskInspection()) for each in devices}
 
 
 @dataclass
@@ -69,8 +69,8 @@ def lab(node: Node) -> Lab:
 
 def test_every_layer_is_in_the_answer(node: Node, lab: Lab) -> None:
     node.store.hold(B)
-    node.used[SECOND] = Usage(mounted_at=["/srv"], writers=[Writer(7, "dd")])
-    lab.disks.signs[SECOND] = OnDisk((MMP,))
+    node.used[SECOND] = Usage(mounted_at=["/srv"], writers=[WritingProcess(7, "dd")])
+    lab.disks.signs[SECOND] = DiskInspection((MMP,))
     lab.conflicts = (DoubleUse("node-1", "boot-1", B, "sdb is mounted at /srv", ("node-2",)),)
     first, second = lab.layers(SECOND, PART, "9:9")
     it = second if second["name"] == "sdb" else first
@@ -91,8 +91,8 @@ class Pacemaker(NoCluster):
     async def quorum(self) -> Quorum:
         return Quorum.LOST
 
-    async def opinion(self, _use: Use) -> Opinion:
-        return Opinion(Stance.OBJECTS, "it runs on node-2", holder="node-2", resource="fs")
+    async def opinion(self, _use: UseQuery) -> Opinion:
+        return Opinion(OpinionKind.OBJECTS, "it runs on node-2", holder="node-2", resource="fs")
 
 
 def test_the_cluster_manager_is_asked(node: Node, lab: Lab) -> None:
@@ -112,7 +112,7 @@ def test_the_cluster_manager_may_have_another_name_for_the_holder(node: Node, la
     assert it["cluster"]["runs_on"] == ["node-2"] and not any("runs it on" in each for each in it["disagreements"])
 
 
-def test_who_waits_or_was_refused_is_no_use(node: Node, lab: Lab) -> None:
+def test_a_waiting_or_refused_caller_is_no_use(node: Node, lab: Lab) -> None:
     node.store.hold(B)
     node.count(SECOND, uses=1, unpermitted=1)
     (it,) = lab.layers(SECOND)
@@ -124,12 +124,12 @@ def test_who_waits_or_was_refused_is_no_use(node: Node, lab: Lab) -> None:
 
 def test_a_silent_store_hides_no_other_layer(node: Node, lab: Lab) -> None:
     node.store.out_of_reach = True
-    lab.disks.signs[SECOND] = OnDisk(unread="Input/output error")
+    lab.disks.signs[SECOND] = DiskInspection(unread="Input/output error")
     (it,) = lab.layers(SECOND)
     assert it["store"]["trouble"] == "the lease store did not answer" and it["disagreements"] == []
     assert it["disk"]["unread"] == "Input/output error" and it["kernel"]["state"] == "free"
 
 
-def test_a_request_without_devices_is_a_mistake(lab: Lab) -> None:
+def test_a_request_without_devices_is_an_error(lab: Lab) -> None:
     with pytest.raises(UsageError):
         lab.ask()

@@ -14,8 +14,8 @@ from lab_waiting import LONG_S
 
 from enforcer.cluster.view import Quorum
 from enforcer.daemon.status import readers
-from enforcer.daemon.status.layers import HOST, Key, Layers, Sign, compare
-from enforcer.daemon.status.readers import Looking
+from enforcer.daemon.status.layers import HOST, LayerStates, ObservedMark, ReservationState, compare
+from enforcer.daemon.status.readers import LayerReader
 from enforcer.model.disks.resource import DevNum, Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness
 from tools.rig.array import WE, Array, ScsiPath
@@ -26,12 +26,12 @@ def held(holder: Holder, token: int, liveness: Liveness = Liveness.LIVE, **facts
     return HeldLease(Lease(B, Mode.EX, holder, token, "2026-01-01T00:00:00Z", facts=facts), liveness)
 
 
-FREE = Layers("sdb", ME.node, (B,), own_names=frozenset({"node-1", "host-1"}))
+FREE = LayerStates("sdb", ME.node, (B,), own_names=frozenset({"node-1", "host-1"}))
 OURS = replace(FREE, stored=(held(ME, 7),), state="live", token=7, uses=1, found="mounted at /srv")
 THEIRS = replace(FREE, stored=(held(OTHER, 8, host="host-2"),), state="elsewhere")
-MMP = Sign("ext4-mmp", "node-2", "its MMP block: mounted on node-2", moves=True)
-LVM = Sign("lvm-system-id", "node-2", "the system ID of its volume group vg: node-2")
-RESERVED = Key(0xA1, "Write Exclusive", ("iqn.two",))
+MMP = ObservedMark("ext4-mmp", "node-2", "its MMP block: mounted on node-2", moves=True)
+LVM = ObservedMark("lvm-system-id", "node-2", "the system ID of its volume group vg: node-2")
+RESERVED = ReservationState(0xA1, "Write Exclusive", ("iqn.two",))
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ RESERVED = Key(0xA1, "Write Exclusive", ("iqn.two",))
         replace(OURS, signs=(replace(MMP, owner="host-1"),), key=replace(RESERVED, ours=True)),
         replace(THEIRS, signs=(MMP,), key=RESERVED),
         replace(THEIRS, signs=(replace(MMP, owner="host-2"),)),  # the host name that the lease tells
-        replace(THEIRS, signs=(Sign("ext4-mmp", None, "damaged"),)),
+        replace(THEIRS, signs=(ObservedMark("ext4-mmp", None, "damaged"),)),
         replace(FREE, signs=(LVM,)),  # says whose it is, and not that it is used
         replace(OURS, key=replace(RESERVED, key=7)),  # the key is our token
         replace(FREE, enforced=False, uses=1, found="mounted at /srv"),
@@ -53,7 +53,7 @@ RESERVED = Key(0xA1, "Write Exclusive", ("iqn.two",))
         replace(FREE, stored=None, state="live", uses=1, signs=(MMP,)),  # there is nothing to hold it against
     ],
 )
-def test_what_agrees_is_not_told(agrees: Layers) -> None:
+def test_what_agrees_is_not_reported(agrees: LayerStates) -> None:
     assert compare(agrees) == ()
 
 
@@ -89,7 +89,7 @@ NOBODY = "the store says that nobody holds it"
         (replace(OURS, runs_on=("node-2",)), "the cluster manager runs it on node-2"),
     ],
 )
-def test_what_differs_is_said_with_both_layers(differs: Layers, said: str) -> None:
+def test_what_differs_is_reported_with_both_layers(differs: LayerStates, said: str) -> None:
     (sentence,) = compare(differs)
     assert sentence.startswith("sdb: ") and said in sentence
 
@@ -112,7 +112,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> LabDisks:
     there = LabDisks()
     for each in (ONE, TWO):
         there.write(each.dev, 0, mmp("node-2"))
-    monkeypatch.setattr(readers, "LOOK_S", LONG_S)
+    monkeypatch.setattr(readers, "READ_S", LONG_S)
     monkeypatch.setattr(readers, "WATCH_S", 0.2)
     monkeypatch.setattr(readers, "POLL_S", 0.05)
     return there
@@ -124,14 +124,14 @@ def test_a_mark_moves_or_stands_still(disks: LabDisks) -> None:
 
     disks.first[Does.MARKS, ONE.dev] = beat
     disks.targets[TWO.dev] = ScsiPath(Array({"node-1": 7}, WE, "node-1"), "node-1")
-    found = run(Looking("node-1", disks).disks([ONE, TWO]))
+    found = run(LayerReader("node-1", disks).read_disks([ONE, TWO]))
     assert [found[each.dev].signs[0].moves for each in (ONE, TWO)] == [True, False]
     assert found[TWO.dev].reserved is not None and found[ONE.dev].reserved is None
 
 
 def test_a_disk_that_cannot_be_read_says_why(disks: LabDisks) -> None:
     disks.fail(Does.MARKS, ONE.dev)
-    assert run(Looking("node-1", disks).disks([ONE]))[ONE.dev].unread == "Input/output error"
+    assert run(LayerReader("node-1", disks).read_disks([ONE]))[ONE.dev].unread == "Input/output error"
 
 
 @pytest.mark.thorough
@@ -139,9 +139,9 @@ def test_a_disk_that_hangs_delays_nobody_and_is_not_asked_twice(
     disks: LabDisks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        monkeypatch.setattr(readers, "LOOK_S", 2.0)  # the other one has so long to answer
+        monkeypatch.setattr(readers, "READ_S", 2.0)  # the other one has so long to answer
         hangs = disks.hang(Does.MARKS, ONE.dev)
-        looks, ticks = Looking("node-1", disks), 0
+        looks, ticks = LayerReader("node-1", disks), 0
 
         async def tick() -> None:
             nonlocal ticks
@@ -150,10 +150,10 @@ def test_a_disk_that_hangs_delays_nobody_and_is_not_asked_twice(
                 ticks += 1
 
         ticking, began = asyncio.create_task(tick()), time.monotonic()
-        found = await looks.disks([ONE, TWO])
+        found = await looks.read_disks([ONE, TWO])
         assert found[ONE.dev].unread == "no answer within 2 s" and found[TWO.dev].signs
         assert time.monotonic() - began < LONG_S and ticks > 5, "the loop went on"
-        assert (await looks.disks([ONE]))[ONE.dev].unread == "an earlier scan of it has not finished"
+        assert (await looks.read_disks([ONE]))[ONE.dev].unread == "an earlier scan of it has not finished"
         ticking.cancel()
         hangs.set()
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from enforcer.daemon.takeovers.lease_notes import LeaseNotes, Note
+from enforcer.daemon.takeovers.lease_notes import LeaseNote, LeaseNotes
 from enforcer.model.disks.resource import DevNum, ResourceId
 
 PART, DISK, POOL = map(ResourceId.parse, ("wwn-a/p1", "wwn-b", "pool-md-01"))
@@ -16,8 +16,8 @@ SAMPLE = """{"boot_id": "boot-1"}
 {"resource": "wwn-c"}
 """
 NOTED = {
-    PART: Note(7, (POOL,), promises=True),
-    DISK: Note(8, doubted=True, taken=True, devices=(DevNum(8, 16),), stopped=True),
+    PART: LeaseNote(7, (POOL,), promises=True),
+    DISK: LeaseNote(8, doubted=True, taken=True, devices=(DevNum(8, 16),), stopped=True),
 }
 
 
@@ -27,8 +27,8 @@ def test_a_file_is_read_up_to_a_torn_line_and_only_by_its_boot(tmp_path):
     notes = LeaseNotes(file, "boot-1")
     assert notes.leases == NOTED and (notes.harmless_token("wwn-a"), notes.harmless_token("wwn-b")) == (12, 8)
     assert LeaseNotes(file, "boot-2").leases == {}
-    notes.put(POOL, Note(7))
-    assert LeaseNotes(file, "boot-1").leases == {**NOTED, POOL: Note(7)}
+    notes.put(POOL, LeaseNote(7))
+    assert LeaseNotes(file, "boot-1").leases == {**NOTED, POOL: LeaseNote(7)}
 
 
 def test_the_file_stays_short_however_many_leases_come_and_go(tmp_path):
@@ -37,7 +37,7 @@ def test_the_file_stays_short_however_many_leases_come_and_go(tmp_path):
     notes.put(PART, NOTED[PART])
     notes.put_harmless("wwn-a", 12)
     for token in range(500):
-        notes.put(DISK, Note(token))
+        notes.put(DISK, LeaseNote(token))
         notes.put(DISK, None)
     again = LeaseNotes(file, "boot-1")
     assert (again.leases, again.harmless_token("wwn-a")) == ({PART: NOTED[PART]}, 12)
@@ -49,5 +49,5 @@ def test_a_write_that_has_failed_is_made_up_for(tmp_path):
     notes = LeaseNotes(file, "boot-1")
     notes.put(DISK, NOTED[DISK])
     file.parent.mkdir(exist_ok=True)
-    notes.catch_up()
+    notes.retry_write()
     assert LeaseNotes(file, "boot-1").leases == {DISK: NOTED[DISK]}

@@ -12,10 +12,10 @@ from lab_waiting import HANG_S
 
 from enforcer.daemon.usage import uncounted_uses
 from enforcer.kernel.abi import GuardState
-from enforcer.storage.disk_access import Patience
-from enforcer.storage.usage.scan import Usage, Writer
+from enforcer.storage.disk_access import WaitPolicy
+from enforcer.storage.usage.scan import Usage, WritingProcess
 
-DATABASE = Usage(writers=[Writer(7, "database")])
+DATABASE = Usage(writers=[WritingProcess(7, "database")])
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def test_the_lease_outlasts_the_counted_files_beside_an_older_use(node, turn, ol
         await turn.go(3)
         node.count(SECOND, 0)
         assert await leased_later(turn) == {B}
-        assert node.devices.known[SECOND].device.in_use == older.sentence()
+        assert node.devices.known[SECOND].device.in_use == older.describe()
         node.used.clear()
         assert await leased_later(turn) == set()
 
@@ -82,11 +82,11 @@ def test_a_device_is_cleared_once_and_a_reader_keeps_no_lease(node, turn, reader
     run(scenario())
 
 
-def test_a_slow_first_look_keeps_only_the_leases_of_open_disks(node, turn, monkeypatch):
+def test_a_slow_first_scan_keeps_only_the_leases_of_open_disks(node, turn, monkeypatch):
     ends = threading.Event()
-    monkeypatch.setattr(uncounted_uses, "LOOK_S", 0)
-    monkeypatch.setattr(node.disks, "uses", lambda: ends.wait(HANG_S) and {})
-    monkeypatch.setattr("enforcer.daemon.leases.release.releases.PROCESSES", Patience(0))
+    monkeypatch.setattr(uncounted_uses, "SCAN_TIMEOUT_S", 0)
+    monkeypatch.setattr(node.disks, "scan_uses", lambda: ends.wait(HANG_S) and {})
+    monkeypatch.setattr("enforcer.daemon.leases.release.releases.PROCESS_SCAN_WAIT", WaitPolicy(0))
 
     async def scenario():
         node.openers[DISK] = 1

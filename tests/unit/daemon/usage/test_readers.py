@@ -18,11 +18,11 @@ from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.kernel.abi import AskFlag, GuardFlag, GuardState, Op
 from enforcer.model.disks.resource import DevNum, Mode
 from enforcer.model.intent import Effect, Verdict
-from enforcer.model.lease import Claim, Denied, Guarantee, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Guarantee, Lease, LeaseStatus
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.storage.usage.scan import Usage
-from enforcer.stores.claims import exclusive_only
-from enforcer.stores.rebuilding import rebuilt
+from enforcer.stores.claims import guarantee_for_modes
+from enforcer.stores.rebuilding import changes_for_rebuild
 from tools.rig.disks import Does
 
 BESIDE = replace(SAN, read_beside_writer=True)
@@ -39,7 +39,7 @@ def read(court: Court, fstype: bytes = b"ext4") -> Verdict:
     _, verdict = court.judge(mount(flags=AskFlag.READ_ONLY, fstype=fstype))
     if verdict.effect is Effect.PERMIT:
         court.node.count(SECOND, uses=1)
-        court.node.leases.taking.permit_over(5)
+        court.node.leases.taking.end_permit(5)
     return verdict
 
 
@@ -85,7 +85,7 @@ def test_a_writable_mount_gets_the_errno_after_which_mount_tries_read_only(court
     ("theirs", "value", "setro", "rule"),
     [(Mode.PR, 0, True, False), (Mode.EX, 0, True, True), (Mode.EX, 1, False, True)],
 )
-def test_a_refusal_names_the_way(court: Court, node: Node, theirs: Mode, value: int, setro: bool, rule: bool) -> None:
+def test_a_refusal_names_the_fix(court: Court, node: Node, theirs: Mode, value: int, setro: bool, rule: bool) -> None:
     node.store.hold(B, mode=theirs)
     flag(node, SECOND, value)
     remedy = read(court).remedy
@@ -147,8 +147,8 @@ def test_the_entry_and_the_lease_go_with_the_reader(court: Court, node: Node) ->
 
 
 @pytest.mark.parametrize(("used", "mode"), [({}, Mode.PR), ({SECOND: Usage(mounted_at=["/srv"])}, Mode.EX)])
-def test_a_use_that_a_look_has_noted_makes_a_reader_exclusive_only_while_it_lasts(court, node, used, mode) -> None:
-    node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
+def test_a_use_that_a_scan_has_noted_makes_a_reader_exclusive_only_while_it_lasts(court, node, used, mode) -> None:
+    node.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv"]))
     node.used = used
     assert read(court).effect is Effect.PERMIT
     assert modes(node) == {mode}
@@ -156,21 +156,21 @@ def test_a_use_that_a_look_has_noted_makes_a_reader_exclusive_only_while_it_last
 
 def test_a_lease_of_readers_covers_no_other_use(court: Court, node: Node) -> None:
     read(court)
-    assert node.leases.covered(node.there[SECOND])
+    assert node.leases.is_covered(node.there[SECOND])
     node.leases.readers.remove(SECOND)  # as the kernel does at a remount while it does not enforce
-    assert not node.leases.covered(node.there[SECOND])
-    assert run(node.leases.take_in_use(node.there[SECOND], budget_s=5)) is None
+    assert not node.leases.is_covered(node.there[SECOND])
+    assert run(node.leases.acquire_for_existing_use(node.there[SECOND], budget_s=5)) is None
     assert modes(node) == {Mode.EX}
 
 
 @pytest.mark.parametrize("offered", Guarantee)
 def test_nothing_is_cut_reset_or_reserved_for_a_reader(offered: Guarantee) -> None:
-    assert exclusive_only([Claim(B, Mode.PR)], offered) is Guarantee.NONE
+    assert guarantee_for_modes([Claim(B, Mode.PR)], offered) is Guarantee.NONE
 
 
-def test_in_a_rebuilt_store_a_reader_gives_way_to_a_writer_of_any_token() -> None:
+def test_in_a_rebuilt_store_a_reader_yields_to_a_writer_of_any_token() -> None:
     reader, writer = Lease(B, Mode.PR, ME, 9, ""), Lease(B, Mode.EX, OTHER, 0, "")
-    assert rebuilt([reader, writer], {ME.node, OTHER.node}, {}, "stop").drop == [reader]
+    assert changes_for_rebuild([reader, writer], {ME.node, OTHER.node}, {}, "stop").drop == [reader]
 
 
 def test_the_flag_is_set_after_the_entry_and_before_the_permit(court: Court, node: Node) -> None:
@@ -205,10 +205,10 @@ def test_a_reader_without_its_reservation_stays_a_reader(
     court: Court, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def take(_self: object, _leases: object, **_: object) -> Denied:
-        return Denied(Standing.UNKNOWN, "not reserved")
+        return Denied(LeaseStatus.UNKNOWN, "not reserved")
 
     read(court)
-    monkeypatch.setattr(Reservations, "take", take)
+    monkeypatch.setattr(Reservations, "join", take)
     assert "not reserved" in make_writable(court).reason
     assert SECOND in node.leases.readers
     assert node.state(SECOND) is GuardState.FREE
@@ -228,7 +228,7 @@ def test_a_refusal_says_that_the_lease_may_stay_exclusive(court: Court, node: No
     assert modes(node) == {Mode.EX}
 
 
-def test_a_reader_without_a_lease_gives_back_a_left_over_one(court: Court, node: Node) -> None:
+def test_a_reader_without_a_lease_releases_a_left_over_one(court: Court, node: Node) -> None:
     court.rules(BESIDE)
     run(node.hold(node.there[SECOND]))
     assert read(court).reader
@@ -236,7 +236,7 @@ def test_a_reader_without_a_lease_gives_back_a_left_over_one(court: Court, node:
 
 
 def test_a_use_under_a_lease_of_readers_is_reported_as_a_writer(court: Court, node: Node) -> None:
-    names: Any = SimpleNamespace(held=list, doubt=str)
+    names: Any = SimpleNamespace(held=list, uncertainty=str)
     rebuild = StoreRebuild(
         LeaseClient(node.store, ME, lambda: None, multi_attached=None),
         node.devices,

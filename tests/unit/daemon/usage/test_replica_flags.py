@@ -79,7 +79,7 @@ class Replica:
     def read(self, dev=SECOND):
         assert self.court.judge(mount(dev, flags=AskFlag.READ_ONLY))[1].reader
         self.node.count(dev, uses=1)
-        self.node.leases.taking.permit_over(5)
+        self.node.leases.taking.end_permit(5)
 
     def umount(self, dev=SECOND):
         self.node.count(dev, uses=0)
@@ -102,7 +102,7 @@ def test_a_promoted_replica_is_mounted_for_writing_once_its_reader_has_gone(repl
     replica.promote()
     if restart:
         node.build()
-        run(node.leases.take_up())
+        run(node.leases.adopt_with_facts())
     assert not replica.can_write() and SECOND in replica.by_ioctl
     replica.read()  # a second one does not make the flag the administrator's
     replica.umount()
@@ -119,7 +119,7 @@ def test_the_flag_goes_without_a_request_and_after_a_failed_try(replica, court, 
         running = asyncio.create_task(court.replicas.run())
         court.node.disks.fail(Does.SETRW, SECOND, errno.ENXIO)
         replica.umount()
-        court.replicas.hear(SimpleNamespace(kind=EventKind.SB_GONE))
+        court.replicas.on_event(SimpleNamespace(kind=EventKind.SB_GONE))
         await until(lambda: court.node.disks.times(Does.SETRW, SECOND))
         court.node.disks.first[Does.SETRW, SECOND] = clear
         await until(lambda: not list((court.node.sysfs / "replicas").iterdir()))
@@ -133,11 +133,11 @@ def test_the_flag_goes_without_a_request_and_after_a_failed_try(replica, court, 
 def test_the_flag_stays_unless_the_storage_reports_its_protection(replica, node, monkeypatch, storage):
     hangs = threading.Event()
     if storage == "silent":
-        monkeypatch.setattr(replica_flags, "_PROTECTION", replace(replica_flags._PROTECTION, within_s=0.01))
+        monkeypatch.setattr(replica_flags, "_PROTECTION_WAIT", replace(replica_flags._PROTECTION_WAIT, within_s=0.01))
         ask = node.disks.ask
 
         async def ask_and_release(patience, *more):
-            if patience is replica_flags.FLAG:
+            if patience is replica_flags.FLAG_WAIT:
                 hangs.set()
             return await ask(patience, *more)
 
@@ -182,7 +182,7 @@ def test_a_map_is_protected_if_one_path_says_so_and_none_contradicts(replica, no
 
 
 def test_a_disk_keeps_the_flag_until_the_readers_of_all_partitions_have_gone(replica, node, monkeypatch):
-    monkeypatch.setattr(parttable, "in_kernel", lambda *_: None)
+    monkeypatch.setattr(parttable, "read_kernel_partition", lambda *_: None)
     blocks = node.sysfs / "sys/dev/block"
     (blocks / f"{DISK}/dev").write_text(f"{DISK}\n")
     for number, part in enumerate((PART, PART2), 1):
@@ -216,7 +216,7 @@ def test_each_form_of_mode_sense_is_tried(node, protected, unknown):
 
 
 @pytest.mark.parametrize("protected", [False, True])
-def test_a_namespace_tells_it_in_its_attributes(node, protected):
+def test_a_namespace_reports_it_in_its_attributes(node, protected):
     def ioctl(request, command):
         if request == nvme.IOCTL_ID:
             return 7

@@ -13,21 +13,21 @@ from lab_daemon import Lab
 from lab_node import run
 
 from enforcer.cluster.view import NoCluster
-from enforcer.daemon.control.server import Control
-from enforcer.daemon.fencing.fences import Fences
+from enforcer.daemon.control.server import ControlServer
+from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.judging.pending import PendingRequests
-from enforcer.daemon.leases.release.releases import Releases
-from enforcer.daemon.reporting.recorder import Recorder
+from enforcer.daemon.leases.release.releases import LeaseReleaser
+from enforcer.daemon.reporting.recorder import AuditRecorder
 from enforcer.stores.sqlite import SqliteStore
 from enforcer.util.errors import EnforcerError
 from tools.rig.gate import FakeGate
 
 ENDS = {
-    "control socket": (Control, "close"),
+    "control socket": (ControlServer, "close"),
     "work for callers": (PendingRequests, "close"),
-    "leases": (Releases, "release_unused"),
-    "fence agents": (Fences, "close"),
-    "audit log": (Recorder, "close"),
+    "leases": (LeaseReleaser, "release_unused"),
+    "fence agents": (Fencer, "close"),
+    "audit log": (AuditRecorder, "close"),
     "cluster manager": (NoCluster, "close"),
     "lease store": (SqliteStore, "close"),
 }
@@ -97,7 +97,7 @@ def test_a_daemon_that_nobody_can_ask_any_more_ends(lab: Lab) -> None:
             await lab.start(stack)
             assert lab.gate.lost
             lab.gate.lost("the connection was ended from outside")
-            await lab.tasks.over()
+            await lab.tasks.wait_for_stop()
 
     with pytest.raises(EnforcerError, match="ended from outside"):
         run(scenario())
@@ -110,7 +110,7 @@ def test_a_part_that_fails_ends_the_daemon(lab: Lab) -> None:
     async def scenario() -> None:
         lab.tasks.start(asyncio.sleep(3600), fail())
         try:
-            await lab.tasks.over()
+            await lab.tasks.wait_for_stop()
         finally:
             await lab.tasks.close()
 

@@ -32,7 +32,7 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> socket.socket:
     return ours
 
 
-def test_a_daemon_is_ready_once_it_enforces_and_tells_its_end_first(lab: Lab, told: socket.socket) -> None:
+def test_a_daemon_is_ready_once_it_enforces_and_announces_its_stop_first(lab: Lab, told: socket.socket) -> None:
     service = Service(lab.how(), lab.gate.in_force(), ready=lambda: None)
 
     async def scenario() -> None:

@@ -142,7 +142,7 @@ def test_detach(settings: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("pinned", [True, False])
-def test_a_mistake_in_the_settings_does_not_keep_the_gate_in_force(tmp_path: Path, pinned: bool) -> None:
+def test_an_error_in_the_settings_does_not_keep_the_gate_in_force(tmp_path: Path, pinned: bool) -> None:
     """Without pins in the usual place, only the settings could say where they are."""
     (file := tmp_path / "enforcer.toml").write_text("[half edited\n")
     if pinned:

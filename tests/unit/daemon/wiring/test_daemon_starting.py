@@ -15,7 +15,7 @@ from lab_waiting import LONG_S, in_vain, pass_s, until
 
 from enforcer.daemon import starting
 from enforcer.daemon.judging import probe
-from enforcer.daemon.starting import MOST_CPU_S, MOST_S, Starting, Work
+from enforcer.daemon.starting import MAX_CPU_S, MAX_S, ProcessWork, StartProgress
 from enforcer.kernel import abi, anchor, hooks, upcall
 from enforcer.node.files import read_starting
 from enforcer.util.errors import EnforcerError
@@ -24,27 +24,27 @@ from enforcer.util.errors import EnforcerError
 @pytest.mark.parametrize(
     ("then", "progress"),
     [
-        (Work(1.5, 0, 9), True),
-        (Work(1.0, 1 << 20, 9), True),
-        (Work(1.01, 0, 9), False),
-        (Work(MOST_CPU_S, 0, 9), False),
-        (Work(1.5, 1 << 20, 1 + MOST_S * 10**9), False),
+        (ProcessWork(1.5, 0, 9), True),
+        (ProcessWork(1.0, 1 << 20, 9), True),
+        (ProcessWork(1.01, 0, 9), False),
+        (ProcessWork(MAX_CPU_S, 0, 9), False),
+        (ProcessWork(1.5, 1 << 20, 1 + MAX_S * 10**9), False),
     ],
     ids=["computes", "reads", "waits", "spins", "polls"],
 )
 def test_only_progress_extends_a_start(
-    then: Work, progress: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    then: ProcessWork, progress: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told, work = list[str](), [Work(1.0, 0, 1)]
+    told, work = list[str](), [ProcessWork(1.0, 0, 1)]
     monkeypatch.setattr(starting, "notify", told.append)
-    start = Starting(lambda: work[-1])
-    start.tell_keeper(tmp_path)
-    start.look()
+    start = StartProgress(lambda: work[-1])
+    start.notify_keeper(tmp_path)
+    start.report_progress()
     work.append(then)
-    start.look()
+    start.report_progress()
     assert told == ["EXTEND_TIMEOUT_USEC=60000000"] * (1 + progress)
     assert read_starting(tmp_path, os.getpid()) == (9 if progress else 1)
-    start.end()
+    start.stop()
     assert read_starting(tmp_path, os.getpid()) is None
 
 
@@ -59,13 +59,13 @@ def test_the_self_test_outlasts_a_time_without_processor_but_ends_without_an_ans
         over.wait(LONG_S)
         return []
 
-    monkeypatch.setattr(probe, "_holes", holes)
-    monkeypatch.setattr(probe, "WITHIN_S", 30 if answered else 0.1)
+    monkeypatch.setattr(probe, "_find_holes", holes)
+    monkeypatch.setattr(probe, "TIMEOUT_S", 30 if answered else 0.1)
     programs = [hook.program for hook in hooks.plan().attach]
 
     async def starved() -> None:
         pass_s(0)
-        testing = asyncio.create_task(probe.drive(programs))
+        testing = asyncio.create_task(probe.run_self_test(programs))
         await until(begun.is_set)
         pass_s(100)
         await asyncio.sleep(0.01)
@@ -74,7 +74,7 @@ def test_the_self_test_outlasts_a_time_without_processor_but_ends_without_an_ans
 
     async def hung() -> None:
         with pytest.raises(EnforcerError, match="no answer"):
-            await in_vain(probe.drive(programs), begun.is_set)
+            await in_vain(probe.run_self_test(programs), begun.is_set)
         over.set()
 
     asyncio.run(starved() if answered else hung())

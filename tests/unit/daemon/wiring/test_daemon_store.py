@@ -12,12 +12,12 @@ import pytest
 from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.config.backends import Guarantees, is_multi_attached, make_store, make_view
+from enforcer.daemon.config.backends import GuaranteeSource, is_multi_attached, make_store, make_view
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.known import KnownDevice
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.lease import Holder
-from enforcer.policy.engine import Facts, Guarding
+from enforcer.policy.engine import DeviceGuard, PolicyFacts
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.settings import parse
 
@@ -60,7 +60,7 @@ def test_the_hardware_says_whether_other_nodes_see_a_lun(attached_by: str, share
     """The store of one node leases none that they see (tests/unit/daemon/requests/stages/test_consent.py)."""
     device = Device(DevNum(8, 0), "sda", (ResourceId("wwn-a"),), (), attached_by=attached_by)
     devices: Any = SimpleNamespace(catalogue=Catalogue())
-    devices.catalogue.remember(Known(device, Guarding(True), Facts()))
+    devices.catalogue.remember(KnownDevice(device, DeviceGuard(True), PolicyFacts()))
     policy = CurrentPolicy(Policy(rules=(), defaults=Defaults(), generation=1))
     assert is_multi_attached(devices, policy, "wwn-a") is shared
 
@@ -82,7 +82,7 @@ def test_a_sanlock_store_is_the_one_of_the_settings_and_its_disk_is_never_guarde
         policy_dirs = ["{tmp_path}/policy"]
     """
     settings = parse(text)
-    store = make_store(settings, Holder("node-1", "boot-1", "s1"), None, Guarantees(sources=None))
+    store = make_store(settings, Holder("node-1", "boot-1", "s1"), None, GuaranteeSource(sources=None))
     assert (store.name, store.ttl_s) == ("sanlock", None)
     assert settings.store.renews, "its leases have a deadline in the kernel"
     assert settings.store.deadlines().ttl_s == 40

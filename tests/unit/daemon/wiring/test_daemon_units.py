@@ -51,7 +51,7 @@ def test_a_reload_ends_nothing_that_starts_and_the_keeper_counts_as_alive(tmp_pa
     assert re.search(r"^keeper +alive *$", seen["status"], re.MULTILINE), seen["status"]
 
 
-def test_a_reload_fails_for_a_mistake_and_stops_nothing(tmp_path: Path) -> None:
+def test_a_reload_fails_for_an_error_and_stops_nothing(tmp_path: Path) -> None:
     assert play("wrong_reloads", tmp_path, "Environment=JOURNAL_STREAM=1:1") == {
         "policy": [False, True, [f"{lab_units.RUN}/policy.d/20-site.toml:2"]],
         "settings": [False, False, [f"{tmp_path}/enforcer.toml:1"]],
@@ -71,14 +71,14 @@ def test_a_reload_spares_a_process_that_cannot_take_the_signal_yet() -> None:
 
 
 @pytest.mark.parametrize("how", WORDS)
-def test_without_room_in_run_each_says_one_line_and_starts_when_there_is_room(tmp_path: Path, how: str) -> None:
+def test_without_space_in_run_each_says_one_line_and_starts_when_there_is_space(tmp_path: Path, how: str) -> None:
     said = play("no_room", tmp_path, case=f"run {how}")["said"]
     for unit in ALL:
         assert len(said[unit].splitlines()) == 1 and WORDS[how] in said[unit] and "/run/small/run" in said[unit], said
 
 
 @pytest.mark.parametrize("how", WORDS)
-def test_without_room_in_var_the_daemon_enforces_and_opens_its_store_later(tmp_path: Path, how: str) -> None:
+def test_without_space_in_var_the_daemon_enforces_and_opens_its_store_later(tmp_path: Path, how: str) -> None:
     seen = play("no_room", tmp_path, case=f"var {how}")
     status, said = json.loads(seen["status"]), seen["said"][DAEMON]
     assert status["enforcing"] and not status["store"]["reachable"]
@@ -86,7 +86,7 @@ def test_without_room_in_var_the_daemon_enforces_and_opens_its_store_later(tmp_p
 
 
 @pytest.mark.parametrize("how", ["full", "inodes"])
-def test_room_that_runs_out_ends_nobody_and_floods_no_journal(tmp_path: Path, how: str) -> None:
+def test_space_that_runs_out_ends_nobody_and_floods_no_journal(tmp_path: Path, how: str) -> None:
     seen = play("room_runs_out", tmp_path, case=how)
     assert seen["restarts"] == ["0", "0", "0"] and len(seen["said"][REVOKER].splitlines()) <= 1, seen
     assert all(said.count(WORDS[how]) <= 2 and "Traceback" not in said for said in seen["said"].values()), seen

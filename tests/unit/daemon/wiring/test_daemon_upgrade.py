@@ -23,11 +23,11 @@ from lab_reconciling import Round
 from enforcer.cli.commands.who import select
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon.devices.peers.other_names import OtherNames
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.daemon.status.own_devices import OwnDevices
-from enforcer.daemon.status.verbs import Who
+from enforcer.daemon.status.verbs import WhoVerb
 from enforcer.kernel.abi import GuardState
-from enforcer.model.disks.disk_facts import DiskFacts, Published, read
+from enforcer.model.disks.disk_facts import DiskFacts, PublishedFacts, read
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 from enforcer.model.lease import NodeRecord
 from enforcer.policy.rules import Match, Rule, RuleMode
@@ -44,14 +44,14 @@ ALL = Rule("all", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("*"
 
 def new(*luns: str, live: bool = True, **disks: DiskFacts) -> NodeRecord:
     """The other node after its upgrade."""
-    return NodeRecord(OTHER, "ab", tuple(Published(frozenset(luns), disks=disks).entries()), live)
+    return NodeRecord(OTHER, "ab", tuple(PublishedFacts(frozenset(luns), disks=disks).entries()), live)
 
 
 @pytest.fixture
 def turn(node: Node, tmp_path: Path) -> Round:
     """A node of today's version, beside one of the released version."""
     node.there.clear()
-    for device in node_of_two(Machine(tmp_path / "upgraded"), "DISK-1").ids().all():
+    for device in node_of_two(Machine(tmp_path / "upgraded"), "DISK-1").ids().resolve_all():
         node.add(device)
     made = Round(node, tmp_path / "seen.json")
     made.start()
@@ -91,16 +91,16 @@ def test_an_older_node_learns_by_its_own_names_that_this_one_sees_the_disks_too(
     ((entries, _),) = turn.node.store.published
     assert {OLD_SDA.lun, OLD_SDB.lun} <= entries
     told = read(entries)
-    assert not told.older and told.luns == {NEW_SDA.lun, "drbd-r0_0", "scsi-ACME_DISK_DISK-1"}
+    assert not told.has_older_naming and told.luns == {NEW_SDA.lun, "drbd-r0_0", "scsi-ACME_DISK_DISK-1"}
 
 
 def test_all_that_is_published_is_a_name_to_the_released_version() -> None:
     """Its etcd and sanlock records hold printable names, and so do its messages to an external program."""
     luns = {f"wwn-{number:0124}": DiskFacts(1 << 60, "M" * 40) for number in range(2000)}
-    entries = Published(frozenset(luns), frozenset({"old"}), luns).entries()
+    entries = PublishedFacts(frozenset(luns), frozenset({"old"}), luns).entries()
     assert all(len(entry) <= 255 and re.fullmatch(r"[A-Za-z0-9._:%-]+", entry) for entry in entries)
     assert sum(len(entry) for entry in entries if entry not in luns) < 10_000
-    assert read(OLD.luns).older and read(OLD.luns).luns == set(OLD.luns)
+    assert read(OLD.luns).has_older_naming and read(OLD.luns).luns == set(OLD.luns)
 
 
 @pytest.mark.parametrize("other", [OLD, new(NEW_SDA.lun)], ids=["first to be upgraded", "last to be upgraded"])
@@ -208,12 +208,12 @@ def test_a_drbd_volume_is_guarded_at_every_moment_while_the_other_node_is_upgrad
         (lun,) = {r.lun for r in node.devices.known[DRBD].device.resources if r.lun.startswith("drbd-")}
         node.store.seen = (new(lun),)
         await turn.go()
-        assert node.devices.other_nodes.seen()[lun] == {OTHER.node} and states == {GuardState.FREE}
+        assert node.devices.other_nodes.nodes_by_lun()[lun] == {OTHER.node} and states == {GuardState.FREE}
 
     run(scenario())
 
 
-def test_two_disks_of_one_name_are_told_by_their_models_and_a_size_may_be_old(turn: Round) -> None:
+def test_two_disks_of_one_name_are_distinguished_by_their_models_and_a_size_may_be_old(turn: Round) -> None:
     async def scenario() -> None:
         lun, size = "scsi-ACME_DISK_DISK-1", 2048 * 512
         for disk, refused, said in (
@@ -240,15 +240,15 @@ def test_two_disks_of_one_name_are_told_by_their_models_and_a_size_may_be_old(tu
     run(scenario())
 
 
-def test_who_shows_older_nodes_and_what_is_different_behind_one_name(turn: Round) -> None:
+def test_the_who_command_shows_older_nodes_and_what_is_different_behind_one_name(turn: Round) -> None:
     node = turn.node
 
     async def who() -> dict[str, Any]:
         await turn.go()
         session: Any = SimpleNamespace(left_s=lambda: None)
         own = OwnDevices(node.devices, node.leases, node.tables, session, ME.node)
-        answer: dict[str, Any] = await Who(
-            ME, own, node.store, NoCluster(), turn.conflicts, unasked=None, places=None, state=StoreState()
+        answer: dict[str, Any] = await WhoVerb(
+            ME, own, node.store, NoCluster(), turn.conflicts, unguarded_writers=None, places=None, state=StoreHealth()
         ).answer({})
         return select(json.loads(json.dumps(answer)), "sda") | {"nodes": answer["nodes"]}
 
@@ -272,4 +272,4 @@ def test_a_disk_with_a_former_name_costs_no_walk_over_all_leases(tmp_path: Path)
             raise AssertionError("every lease was looked at")
 
     disk = node_of_two(Machine(tmp_path / "node"), "DISK-1").ids().resolve(SDA)
-    assert disk.former == (OLD_SDA,) and OtherNames(()).also_taken(disk, Held({NEW_SDA})) == frozenset()
+    assert disk.former == (OLD_SDA,) and OtherNames(()).alias_resources(disk, Held({NEW_SDA})) == frozenset()

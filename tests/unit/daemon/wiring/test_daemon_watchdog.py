@@ -42,7 +42,7 @@ def test_only_a_slow_loop_gets_a_second_limit(computes: bool, monkeypatch: pytes
     monkeypatch.setenv("NOTIFY_SOCKET", "")
     monkeypatch.setattr(signals, "time", clock)
     # The real one compares counters that grow in real time, of which this clock lets almost none pass.
-    monkeypatch.setattr(signals, "Activity", lambda _pid: SimpleNamespace(works=lambda: computes))
+    monkeypatch.setattr(signals, "ActivityMonitor", lambda _pid: SimpleNamespace(has_progressed=lambda: computes))
     monkeypatch.setattr(signals, "notify", lambda _state: meals_s.append(clock.now_s))
 
     async def stall() -> list[float]:

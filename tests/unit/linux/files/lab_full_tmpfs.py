@@ -27,16 +27,16 @@ def fill(top: Path, lacking: str) -> None:
 
 def reserve_serves(top: Path, lacking: str) -> None:
     reserve.fill(top)
-    assert room.shortage(top) is None
+    assert room.predict_space_error(top) is None
     fill(top, lacking)
-    assert room.shortage(top) is not None
+    assert room.predict_space_error(top) is not None
     for turn in range(2 * reserve.SPARES):  # a replacement uses nothing up, although the filler takes all that is free
         atomic_file.write(top / "file", f"{turn:10000}")
         fill(top, lacking)
     reserve.make_folder(top / "folder")
     atomic_file.write(top / "folder/note", "new")
     reserve.touch(top / "marker")
-    with file_lock.held(top / "lock", 0):
+    with file_lock.locked(top / "lock", 0):
         assert int((top / "file").read_text()) == turn
     with pytest.raises(OSError, match="No space"):
         for number in range(reserve.SPARES):
@@ -70,11 +70,14 @@ def promises_are_withdrawn(top: Path, lacking: str) -> None:
 
 def it_is_enlarged(top: Path, lacking: str) -> None:
     (top / "folder").mkdir()
-    assert not tmpfs.make_room(top, 1 << 19, 100)
+    assert not tmpfs.ensure_free_space(top, 1 << 19, 100)
     fill(top, lacking)
-    assert not tmpfs.make_room(top / "folder", 1 << 19, 100)
-    assert tmpfs.make_room(top, 1 << 19, 100).partition("=")[0] == {"pages": "size", "inodes": "nr_inodes"}[lacking]
-    assert room.lack_at(top) is None and room.shortage(top) is None
+    assert not tmpfs.ensure_free_space(top / "folder", 1 << 19, 100)
+    assert (
+        tmpfs.ensure_free_space(top, 1 << 19, 100).partition("=")[0]
+        == {"pages": "size", "inodes": "nr_inodes"}[lacking]
+    )
+    assert room.probe_space(top) is None and room.predict_space_error(top) is None
     assert os.statvfs(top).f_flag & os.ST_NOSUID
 
 

@@ -32,7 +32,7 @@ class Disk:
 
 @pytest.fixture
 def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disk:
-    monkeypatch.setattr(late_writes, "AGAIN_S", 0.01)
+    monkeypatch.setattr(late_writes, "RETRY_S", 0.01)
     return Disk(tmp_path)
 
 
@@ -40,33 +40,33 @@ def test_the_last_of_the_failed_writes_is_made_up_for_each_time(disk: Disk) -> N
     for text in ("later", "much later"):
         disk.has_room = False
         disk.fail(text)
-        assert disk.late.catch_up()
+        assert disk.late.retry_pending()
         disk.has_room = True
         wait_for(lambda text=text: disk.file.read_text() == text)
-        assert not disk.late.catch_up()
+        assert not disk.late.retry_pending()
 
 
 def test_a_newer_write_that_changes_nothing_ends_the_late_one(disk: Disk) -> None:
     disk.late.attempt(disk.file, lambda: None)
     disk.has_room = True
-    assert not disk.late.catch_up() and disk.file.read_text() == "old"
+    assert not disk.late.retry_pending() and disk.file.read_text() == "old"
 
 
 def test_the_file_of_another_writer_stays(disk: Disk) -> None:
     atomic_file.write(disk.file, "other")
     disk.has_room = True
-    assert not disk.late.catch_up() and disk.file.read_text() == "other"
+    assert not disk.late.retry_pending() and disk.file.read_text() == "other"
 
 
 def test_a_removed_file_does_not_come_back(disk: Disk) -> None:
     disk.file.unlink()
     disk.has_room = True
-    assert not disk.late.catch_up() and not disk.file.exists()
+    assert not disk.late.retry_pending() and not disk.file.exists()
 
 
 @pytest.mark.parametrize("end", ["room", "no owner"])
 def test_the_thread_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str) -> None:
-    monkeypatch.setattr(late_writes, "AGAIN_S", 0.01)
+    monkeypatch.setattr(late_writes, "RETRY_S", 0.01)
     before = set(threading.enumerate())
     disk = Disk(tmp_path)
     (thread,) = set(threading.enumerate()) - before

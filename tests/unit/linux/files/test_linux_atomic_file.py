@@ -73,9 +73,9 @@ def test_the_first_creator_wins(tmp_path: Path) -> None:
 
 def test_a_lock_has_one_holder_and_no_other_user_can_open_it(tmp_path: Path) -> None:
     lock = tmp_path / "lock"
-    with file_lock.held(lock, 0), pytest.raises(TimeoutError), file_lock.held(lock, 0.02):
+    with file_lock.locked(lock, 0), pytest.raises(TimeoutError), file_lock.locked(lock, 0.02):
         pytest.fail("the lock has two holders")
-    with file_lock.held(lock, 0):
+    with file_lock.locked(lock, 0):
         assert stat.S_IMODE(lock.stat().st_mode) == 0o600
 
 
@@ -84,11 +84,11 @@ def test_the_draft_of_a_killed_writer_is_swept_when_it_is_old(tmp_path: Path) ->
     killed += "atomic_file.write(pathlib.Path(sys.argv[1]), 'x', durable=True)"
     subprocess.run([sys.executable, "-c", killed, tmp_path / "state.json"], check=False)
     (draft,) = tmp_path.iterdir()
-    atomic_file.sweep(tmp_path)
+    atomic_file.remove_stale_drafts(tmp_path)
     assert draft.exists()
     others = {tmp_path / "state.json", tmp_path / ".hidden.json"}
     for file in (draft, *others):
         file.touch()
         os.utime(file, (0, 0))
-    atomic_file.sweep(tmp_path)
+    atomic_file.remove_stale_drafts(tmp_path)
     assert set(tmp_path.iterdir()) == others

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.linux.files.room import NO_ROOM, QUIET_S, OneLine
+from enforcer.linux.files.room import NO_SPACE_ERRNOS, QUIET_S, NoSpaceLogFilter
 
 
-@pytest.mark.parametrize("number", NO_ROOM)
+@pytest.mark.parametrize("number", NO_SPACE_ERRNOS)
 def test_one_line_is_logged_until_the_filesystem_has_been_quiet(tmp_path: Path, number: int) -> None:
     out, now_s, log = io.StringIO(), [0.0], logging.Logger("test")
     log.addHandler(logging.StreamHandler(out))
-    log.handlers[0].addFilter(OneLine(lambda: now_s[0]))
+    log.handlers[0].addFilter(NoSpaceLogFilter(lambda: now_s[0]))
     error = OSError(number, os.strerror(number), str(tmp_path / "100%s"))
     for now_s[0] in (0, QUIET_S - 1, QUIET_S + 1, 3 * QUIET_S):
         log.error("round %d failed", now_s[0], exc_info=error)

@@ -73,7 +73,7 @@ def test_only_a_unit_with_the_controller_and_the_default_weight_gets_ours(
         (units / f"{name}.service").mkdir(parents=True)
         if weight:
             (units / f"{name}.service/cpu.weight").write_text(weight)
-    priority.weigh_units(tmp_path)
+    priority.set_unit_weights(tmp_path)
     assert [file.read_text() for file in units.glob("*/cpu.weight.nice")] == given
 
 

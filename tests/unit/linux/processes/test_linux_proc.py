@@ -16,7 +16,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from enforcer.linux import mountinfo
-from enforcer.linux.mountinfo import Entry
+from enforcer.linux.mountinfo import MountinfoEntry
 from enforcer.linux.processes import process
 
 AWKWARD = [b"\xe9", b"\r", b"\n", b"\t", b"\v", b"\f", b"\x1c", b"\xc2\x85", b"\xe2\x80\xa8"]
@@ -25,27 +25,29 @@ NAMES = st.lists(st.sampled_from(AWKWARD) | st.binary(max_size=3), max_size=6).m
 PATHS = NAMES.map(lambda name: b"/" + name)
 NUMBERS = st.integers(0, 3) | st.integers(0, 1 << 20)
 TYPES = st.sampled_from([b"ext4", b"btrfs"]) | NAMES.map(lambda name: b"fuse." + name)
-ENTRIES = st.lists(st.builds(Entry, *[NUMBERS] * 4, PATHS, PATHS, TYPES, NAMES, st.just(b"rw,a=\\054")), max_size=4)
+ENTRIES = st.lists(
+    st.builds(MountinfoEntry, *[NUMBERS] * 4, PATHS, PATHS, TYPES, NAMES, st.just(b"rw,a=\\054")), max_size=4
+)
 
 
 def escaped(name: bytes) -> bytes:
     return b"".join(b"\\%03o" % byte if byte in b" \t\n\\" else bytes([byte]) for byte in name)
 
 
-def table(entries: list[Entry], tags: bytes = b"") -> bytes:
+def table(entries: list[MountinfoEntry], tags: bytes = b"") -> bytes:
     form = b"%d %d %d:%d %s %s rw" + tags + b" - %s %s %s\n"
     return b"".join(form % (*entry[:4], *map(escaped, entry[4:8]), entry.options) for entry in entries)
 
 
 @seed(1)
 @given(ENTRIES, st.sampled_from([b"", b" shared:1", b" shared:2 master:1 unbindable"]))
-def test_every_table_of_mounts_is_read_back(entries: list[Entry], tags: bytes) -> None:
+def test_every_table_of_mounts_is_read_back(entries: list[MountinfoEntry], tags: bytes) -> None:
     assert list(mountinfo.parse(table(entries, tags))) == entries
 
 
 @seed(1)
 @given(ENTRIES)
-def test_mounts_are_chosen_by_device_or_type(entries: list[Entry]) -> None:
+def test_mounts_are_chosen_by_device_or_type(entries: list[MountinfoEntry]) -> None:
     devs = [entry.dev for entry in entries[:1]]
     wanted = [entry for entry in entries if entry.dev in devs or entry.fstype == b"btrfs"]
     assert list(mountinfo.parse(table(entries), devs, [b"btrfs"])) == wanted
@@ -53,7 +55,7 @@ def test_mounts_are_chosen_by_device_or_type(entries: list[Entry]) -> None:
 
 @seed(1)
 @given(ENTRIES, NAMES | st.just(b"a b c:d / / rw - ext4 none rw"))
-def test_a_malformed_line_hides_no_mount(entries: list[Entry], noise: bytes) -> None:
+def test_a_malformed_line_hides_no_mount(entries: list[MountinfoEntry], noise: bytes) -> None:
     assert list(mountinfo.parse(noise + b"\n" + table(entries))) == entries
 
 

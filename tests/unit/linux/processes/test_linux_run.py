@@ -30,7 +30,7 @@ def has_ended(pid: int) -> bool:
 def test_exit_code_and_output_come_back_unchanged() -> None:
     done = run.run(("sh", "-c", BOTH), LONG_S)
     assert (done.returncode, done.stdout, done.stderr) == (3, b"caf\xe9\r", b"wrong")
-    assert run.run_unkilled(("sh", "-c", BOTH), LONG_S, env=os.environ, keep=6) == (3, b"caf\xe9\rw")
+    assert run.run_without_kill(("sh", "-c", BOTH), LONG_S, env=os.environ, keep=6) == (3, b"caf\xe9\rw")
     assert on_a_loop(BOTH) == (3, b"caf\xe9\r")
     assert on_a_loop(BOTH, with_errors=True, keep=6) == (3, b"\rwrong")
 
@@ -47,7 +47,7 @@ def test_a_late_command_is_killed() -> None:
 def test_a_late_command_that_must_not_be_interrupted_goes_on_and_may_print(tmp_path: Path) -> None:
     script = 'until [ -e "$0/go" ]; do sleep 0.01; done; echo late && touch "$0/done"'
     with pytest.raises(run.TimeoutExpired):
-        run.run_unkilled(("sh", "-c", script, str(tmp_path)), 0.01, env=os.environ, keep=1)
+        run.run_without_kill(("sh", "-c", script, str(tmp_path)), 0.01, env=os.environ, keep=1)
     (tmp_path / "go").touch()
     wait_for((tmp_path / "done").exists)
 

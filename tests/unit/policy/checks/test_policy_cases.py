@@ -10,7 +10,7 @@ from typing import ClassVar
 import pytest
 
 from enforcer.model.disks.resource import UseKind
-from enforcer.policy.checks.cases import Case, CaseErrors, load_cases, run_case
+from enforcer.policy.checks.cases import CaseErrors, PolicyCase, load_cases, run_case
 from enforcer.policy.checks.lint import lint
 from enforcer.policy.document import LocatedErrors
 from enforcer.policy.engine import PolicyVerdict
@@ -31,7 +31,7 @@ CASES = load_cases([SHIPPED / "cases"])
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{Path(case.file).stem}: {case.name}")
-def test_case(case: Case) -> None:
+def test_case(case: PolicyCase) -> None:
     assert run_case(case).differences == ()
 
 
@@ -57,7 +57,7 @@ def test_an_empty_list_of_facts_means_none(tmp_path: Path) -> None:
     assert load_cases([file]) == without
 
 
-def test_mistakes_in_case_files_are_located(tmp_path: Path) -> None:
+def test_errors_in_case_files_are_located(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
     file.write_text('[[case]]\nname = "x"\nintent = { device = "sdz" }\nexpekt = 1\n')
     with pytest.raises(CaseErrors) as caught:
@@ -83,7 +83,7 @@ def test_shipped_files_have_no_warnings(place: str) -> None:
 def test_audit_all_refuses_nothing() -> None:
     policy = load([SHIPPED / "run"])
     for case in CASES:
-        decision = run_case(Case(case.name, case.intent, case.facts, case.expected, policy, "", 0)).decision
+        decision = run_case(PolicyCase(case.name, case.intent, case.facts, case.expected, policy, "", 0)).decision
         assert decision.action is PolicyVerdict.PERMIT or decision.mode is RuleMode.AUDIT
         if case.intent.device and case.intent.device.resources and not case.intent.device.system:
             in_scope = case.intent.kind is not UseKind.UMOUNT and case.intent.fstype != "multipath"

@@ -12,7 +12,7 @@ from policy_samples import device
 from policy_strategies import policies
 
 from enforcer.model.disks.resource import Device, ResourceId
-from enforcer.policy.checks.lint import lint, unreached
+from enforcer.policy.checks.lint import check_reachable, lint
 from enforcer.policy.parse import load, parse
 from enforcer.policy.rules import Policy
 
@@ -150,7 +150,7 @@ class TestLint:
 @given(policies)
 def test_the_rules_that_are_never_reached_are_those_that_comparing_every_two_rules_finds(some: Policy) -> None:
     rules = [replace(rule, line=place) for place, rule in enumerate(some.rules, start=1)]
-    every_two = [warning for place, rule in enumerate(rules) for warning in unreached(rule, rules[:place])]
+    every_two = [warning for place, rule in enumerate(rules) for warning in check_reachable(rule, rules[:place])]
     told = lint(replace(some, rules=tuple(rules)))
     assert [warning for warning in told if "is never reached" in warning.message] == every_two
 

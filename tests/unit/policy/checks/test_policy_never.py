@@ -13,8 +13,8 @@ import pytest
 from enforcer import settings
 from enforcer.cli.doctor import node_checks
 from enforcer.cli.main import main
-from enforcer.daemon.config.reload import Configuration
-from enforcer.frontend.control_client import Client
+from enforcer.daemon.config.reload import DaemonConfiguration
+from enforcer.frontend.control_client import ControlClient
 from enforcer.policy.checks import never
 from enforcer.policy.checks.lint import lint
 from enforcer.policy.parse import PolicyErrors, load, parse
@@ -105,7 +105,7 @@ def test_a_warning_names_the_line_of_its_key_or_of_its_mask_in_a_list(tmp_path):
     assert found.keys() == wanted.keys() and all(wanted[line] in found[line] for line in wanted)
 
 
-def test_a_negated_mount_point_is_not_told_to_begin_with_a_slash():
+def test_a_negated_mount_point_is_not_advised_to_begin_with_a_slash():
     with pytest.raises(PolicyErrors, match="for subjects only"):
         parse(rule('target = "!/srv"'))
 
@@ -144,7 +144,7 @@ def test_a_setting_without_effect_gets_one_warning(before, line):
     assert settings.parse(before).warnings == ()
 
 
-def test_the_disk_of_a_sanlock_store_that_is_not_used_is_said_to_stay_unguarded():
+def test_the_disk_of_a_sanlock_store_that_is_not_used_is_reported_as_staying_unguarded():
     (warning,) = settings.parse(ETCD + 'device = "/dev/a"').warnings
     assert "this disk is never guarded" in warning.message
 
@@ -169,12 +169,12 @@ def test_the_checks_show_the_warnings_and_pass(config, capsys):
     assert main(["config", "check", str(config)]) == main(["policy", "check", str(config.parent)]) == 0
     out = capsys.readouterr().out
     assert f'warning: {config}:2: "endpoints" has no effect' in out and '50-site.toml:5: rule a: fstype "XFS"' in out
-    checks = node_checks.check(config, Client(config.parent / "nobody"))
+    checks = node_checks.check(config, ControlClient(config.parent / "nobody"))
     assert [each.name for each in checks if each.ok and each.remedy] == ["settings", "policy"]
 
 
 def test_the_daemon_logs_each_warning_once(config, caplog):
     with caplog.at_level(logging.WARNING):
-        configuration = Configuration(settings.load(config), audit_only=False, policy_given=False)
-        asyncio.run(configuration.read_again(2))
+        configuration = DaemonConfiguration(settings.load(config), audit_only=False, policy_given=False)
+        asyncio.run(configuration.reload(2))
     assert ["endpoints" in each for each in caplog.messages] == [True, False] and "XFS" in caplog.messages[1]

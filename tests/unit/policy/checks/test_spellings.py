@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from policy_samples import device, rule
 
 from enforcer.model.disks.resource import Device, ResourceId
-from enforcer.policy.checks.spellings import masks, meaning
-from enforcer.policy.match import Answer, match_device
+from enforcer.policy.checks.spellings import expand_masks, interpret_mask
+from enforcer.policy.match import MatchResult, match_device
 from enforcer.policy.parse import parse
 from enforcer.policy.rules import Match, Policy
 
@@ -20,7 +20,7 @@ DISK = "5000c50015ea71ac"
 LUN = "600140522d1d6a7a8d74f1cb9e2c3a4b"
 
 
-def named(mask: str, found: Device) -> Answer:
+def named(mask: str, found: Device) -> MatchResult:
     return match_device(rule(match=Match(device=(mask,))), found)
 
 
@@ -56,8 +56,8 @@ def disk(lun: str, *aliases: str, name: str = "sdb") -> Device:
     ],
 )
 def test_a_lun_is_named_as_other_programs_write_it(mask: str, lun: str) -> None:
-    assert named(mask, disk(lun)) is Answer.YES
-    assert named(mask, disk("wwn-0x5000c60015ea71ac")) is Answer.NO
+    assert named(mask, disk(lun)) is MatchResult.YES
+    assert named(mask, disk("wwn-0x5000c60015ea71ac")) is MatchResult.NO
     assert parse(f'[[rule]]\nid = "r"\non = ["mount"]\nmatch = {{ device = "{mask}" }}').rules
 
 
@@ -65,7 +65,7 @@ def test_a_partition_is_named_by_the_link_to_it() -> None:
     part = device(ResourceId(f"wwn-0x{DISK}", ("p1",)), name="sdb1", aliases=(f"wwn-0x{DISK}-part1",))
     other = device(ResourceId(f"wwn-0x{DISK}", ("p2",)), name="sdb2", aliases=(f"wwn-0x{DISK}-part2",))
     for mask in (f"/dev/disk/by-id/wwn-0x{DISK}-part1", f"scsi-3{DISK}-part1", f"dm-uuid-part1-mpath-3{DISK}"):
-        assert (named(mask, part), named(mask, other)) == (Answer.YES, Answer.NO), mask
+        assert (named(mask, part), named(mask, other)) == (MatchResult.YES, MatchResult.NO), mask
 
 
 VOLUME = device(ResourceId("wwn-1", ("lv-x",)), name="dm-1", aliases=("dm:vg_db-pg", "vg:vg_db", "lv:vg_db/pg"))
@@ -74,18 +74,18 @@ MAP = device(ResourceId("wwn-2"), name="dm-2", aliases=("dm:mpatha", "/dev/mappe
 
 @pytest.mark.parametrize("mask", ["VG:vg_db", "vg_db/pg", "vg_db/*", "LV:vg_db/pg", "vg:vg_db/pg", "dm-name-vg_db-pg"])
 def test_a_volume_is_named_as_lvm_writes_it(mask: str) -> None:
-    assert (named(mask, VOLUME), named(mask, MAP)) == (Answer.YES, Answer.NO)
+    assert (named(mask, VOLUME), named(mask, MAP)) == (MatchResult.YES, MatchResult.NO)
 
 
 @pytest.mark.parametrize("mask", ["mpatha", "mpath*", "mapper/mpatha"])
 def test_a_map_is_named_as_multipath_writes_it(mask: str) -> None:
-    assert (named(mask, VOLUME), named(mask, MAP)) == (Answer.NO, Answer.YES)
+    assert (named(mask, VOLUME), named(mask, MAP)) == (MatchResult.NO, MatchResult.YES)
 
 
 @pytest.mark.parametrize("mask", ["vg_db", "pg", "lv:pg", "vg_db-pg"])
 def test_a_name_that_may_mean_several_things_guards_and_never_lets_through(mask: str) -> None:
-    assert (named(mask, VOLUME), named(mask, MAP)) == (Answer.PERHAPS, Answer.NO)
-    assert meaning(mask).problem and meaning(mask).remedy
+    assert (named(mask, VOLUME), named(mask, MAP)) == (MatchResult.PERHAPS, MatchResult.NO)
+    assert interpret_mask(mask).problem and interpret_mask(mask).remedy
 
 
 def test_equal_digests_mean_equal_verdicts_also_to_a_version_that_knows_no_other_spelling() -> None:
@@ -155,12 +155,12 @@ _printed = st.one_of(
 def test_what_a_program_prints_names_that_device_and_no_other(machine: list[Printed]) -> None:
     for each in machine:
         for form in each.forms:
-            meant = [other.device for other in machine if named(form, other.device) is not Answer.NO]
+            meant = [other.device for other in machine if named(form, other.device) is not MatchResult.NO]
             assert meant == [each.device], form
-            assert named(form, each.device) is Answer.YES, form
+            assert named(form, each.device) is MatchResult.YES, form
 
 
 @given(st.text("0x5aC:-*?[]!wnegv/p_d.", min_size=1, max_size=12))
 def test_a_mask_never_means_less_than_it_says(mask: str) -> None:
-    surely, _ = masks((mask,))
+    surely, _ = expand_masks((mask,))
     assert surely[0] == mask

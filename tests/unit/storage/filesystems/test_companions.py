@@ -14,19 +14,19 @@ from hypothesis import strategies as st
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.filesystems import superblocks
-from enforcer.storage.filesystems.companions import Companions, companions
+from enforcer.storage.filesystems.companions import Companions, find_companions
 from enforcer.storage.filesystems.mountdata import parse_number, parse_options
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine
 
 
 @pytest.mark.parametrize("fstype", ["vfat", "tmpfs", "gfs2", "", "fuseblk", "ext4 "])
-def test_other_types_are_answered_without_a_look(fstype: str) -> None:
+def test_other_types_are_answered_without_a_read(fstype: str) -> None:
     def never(*_: object) -> Any:
         raise AssertionError("looked")
 
     options = b"logdev=/dev/sdb,device=/dev/sdc,journal_dev=0x810"
-    assert companions(A, fstype, options, resolve=never, all_devices=never, disks=LabDisks()) == NONE
+    assert find_companions(A, fstype, options, resolve=never, all_devices=never, disks=LabDisks()) == NONE
 
 
 @pytest.mark.parametrize("fstype", ["ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "jfs", "reiserfs"])
@@ -81,11 +81,11 @@ def test_encoded_device_numbers(major: int, minor: int) -> None:
 
 
 READERS: tuple[Callable[[bytes], object], ...] = (
-    superblocks.ext4,
-    superblocks.xfs_external_log,
-    superblocks.btrfs,
+    superblocks.parse_ext4,
+    superblocks.has_external_xfs_log,
+    superblocks.parse_btrfs,
     superblocks.f2fs_paths,
-    superblocks.jfs,
+    superblocks.parse_jfs,
     superblocks.jfs_log_uuid,
     superblocks.reiserfs_journal,
 )

@@ -17,7 +17,7 @@ from enforcer.storage.filesystems.superblocks import BTRFS_AT
 from tools.rig.disks import Does
 
 
-def test_xfs_opens_its_devices_before_it_looks_at_the_superblock() -> None:
+def test_xfs_opens_its_devices_before_it_reads_the_superblock() -> None:
     assert Disks().put(A, 0, b"").look("xfs", b"logdev=/l", paths={b"/l": B}) == Companions((B,))
 
 
@@ -97,7 +97,7 @@ def test_reiserfs_journal() -> None:
 
 @pytest.mark.parametrize(("options", "found"), [(b"", NONE), (b"device=/b", Companions((B,)))])
 def test_one_thread_waits_for_a_dead_disk_however_often_a_btrfs_is_mounted(monkeypatch, options, found) -> None:
-    monkeypatch.setattr(companions, "OTHERS_S", 0.01)
+    monkeypatch.setattr(companions, "SEARCH_TIMEOUT_S", 0.01)
     head = bytes(48) + struct.pack("<QQ", BTRFS_AT, 0) + b"_BHRfS_M"
     disks = Disks().put(A, BTRFS_AT, head).put(B, 0, b"")
     answers = disks.hang(Does.READ, B)

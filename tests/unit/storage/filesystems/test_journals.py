@@ -56,5 +56,5 @@ def test_an_option_forbids_the_replay(word):
 
 
 @pytest.mark.parametrize("word", ["ro,defaults", "/mnt/noload", "noloading", "x-noload", "rescue=usebackuproot", ""])
-def test_another_word_does_not(word):
+def test_another_option_does_not(word):
     assert not journals.skips_replay(["mount", word])

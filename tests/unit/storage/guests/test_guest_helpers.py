@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.guests import helpers
 from enforcer.storage.guests.helpers import guest_of, helpers_of, paths_in
-from enforcer.storage.guests.incoming import Channel
-from enforcer.storage.guests.qemu import Process
+from enforcer.storage.guests.incoming import IncomingChannel
+from enforcer.storage.guests.qemu import GuestProcess
 
 # For each line of its input it listens on a path, accepts a client there, or connects to it.
 _PROGRAM = """
@@ -97,7 +97,7 @@ def test_a_swtpm_that_was_left_on_the_same_path_is_no_helper(start, path, tmp_pa
 
 
 @pytest.mark.parametrize("doubt", ["second client", "second socket", "second qemu"])
-def test_in_doubt_a_swtpm_is_only_suspected(start, path, doubt):
+def test_an_uncertain_swtpm_is_only_suspected(start, path, doubt):
     helper, guest = start("swtpm"), qemu(start, path)
     connect(guest, helper, path)
     if doubt == "second client":
@@ -126,12 +126,14 @@ def test_a_helper_will_open_the_devices_that_it_names_and_has_not_open(start, pa
     helper = start("swtpm", "--tpmstate", "backend-uri=file:///dev/vg/tpm,mode=0600", "/dev/vg/open", "--log=file=/log")
     guest = qemu(start, path)
     connect(guest, helper, path)
-    assert [each.later for each in helpers_of(guest.pid)] == [{DevNum(253, 1)}]
+    assert [each.unopened_devices for each in helpers_of(guest.pid)] == [{DevNum(253, 1)}]
 
 
 def test_the_storage_daemon_of_proxmox_names_its_guest_in_its_pid_file(start):
     theirs = start("qemu-storage-daemon", "--daemonize", "--pidfile", "/var/run/qemu-server/qsd-100.pid")
-    assert guest_of(theirs.pid).qemu == Process("qemu-storage-da", "qemu:100", unproven=Channel.DEFERRED)
+    assert guest_of(theirs.pid).qemu == GuestProcess(
+        "qemu-storage-da", "qemu:100", other_channel=IncomingChannel.DEFERRED
+    )
     assert guest_of(start("qemu-storage-daemon", "--pidfile", "/run/qsd-100.pid").pid) is None
     assert guest_of(start("dd", "--pidfile", "/var/run/qemu-server/qsd-100.pid").pid) is None
 
@@ -151,4 +153,4 @@ def test_a_path_is_found_in_each_form_of_an_argument(name, form):
 @given(NAMES, st.sampled_from(["/run", "/var/run", "/var//run/."]))
 def test_the_socket_of_a_chardev_has_one_spelling(name, folder):
     line = ["-chardev", f"socket,path={folder}/a,,{name},id=c", "-chardev", "pty,id=p", "-tpmdev", "passthrough,id=t"]
-    assert Process.of("kvm", line) == Process("kvm", sockets=frozenset({f"/run/a,{name}"}))
+    assert GuestProcess.from_command_line("kvm", line) == GuestProcess("kvm", sockets=frozenset({f"/run/a,{name}"}))

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.guests import managers
-from enforcer.storage.guests.incoming import Channel, channel
+from enforcer.storage.guests.incoming import IncomingChannel, parse_incoming
 from enforcer.storage.guests.managers import GuestManagers, confirm_job
-from enforcer.storage.guests.qemu import Process
+from enforcer.storage.guests.qemu import GuestProcess
 from enforcer.storage.usage.write_counts import WriteCounts
 from enforcer.util.errors import EnforcerError
 
@@ -48,28 +48,32 @@ OTHERS = (
 
 @pytest.mark.parametrize("value", SOCKETS)
 def test_the_address_of_a_socket_shows_a_migration(value):
-    assert Process.of("kvm", ["-id", "100", "-incoming", value, "-S"]) == Process("kvm", "qemu:100", incoming=True)
+    assert GuestProcess.from_command_line("kvm", ["-id", "100", "-incoming", value, "-S"]) == GuestProcess(
+        "kvm", "qemu:100", incoming=True
+    )
 
 
 @pytest.mark.parametrize("value", OTHERS, ids=lambda value: value[:60])
 def test_anything_else_may_be_a_restore(value):
-    assert Process.of("kvm", ["-id", "100", "-incoming", value]) == Process("kvm", "qemu:100", False, Channel.OTHER)
+    assert GuestProcess.from_command_line("kvm", ["-id", "100", "-incoming", value]) == GuestProcess(
+        "kvm", "qemu:100", False, IncomingChannel.OTHER
+    )
 
 
 @pytest.mark.parametrize(
     ("comm", "line", "guest", "unproven"),
     [
-        ("qemu-system-x86", "--uuid AB-1 --incoming defer", "qemu:ab-1", Channel.DEFERRED),
-        ("qemu:web", "-uuid 1", "qemu:1", Channel.NONE),
-        ("qemu-kvm", "-uuid 1 -loadvm before", "qemu:1", Channel.NONE),
-        ("qemu-kvm", "-uuid 1 -incoming tcp:0:1 -loadvm before", "qemu:1", Channel.OTHER),
-        ("kvm", "-id 1 -loadstate /saved -incoming unix:/x", "qemu:1", Channel.OTHER),
-        ("kvm", "-id 1 -incoming file:/saved --incoming unix:/x", "qemu:1", Channel.OTHER),
-        ("qemu-img", "-uuid 1 -incoming tcp:0:1", "", Channel.NONE),
+        ("qemu-system-x86", "--uuid AB-1 --incoming defer", "qemu:ab-1", IncomingChannel.DEFERRED),
+        ("qemu:web", "-uuid 1", "qemu:1", IncomingChannel.NONE),
+        ("qemu-kvm", "-uuid 1 -loadvm before", "qemu:1", IncomingChannel.NONE),
+        ("qemu-kvm", "-uuid 1 -incoming tcp:0:1 -loadvm before", "qemu:1", IncomingChannel.OTHER),
+        ("kvm", "-id 1 -loadstate /saved -incoming unix:/x", "qemu:1", IncomingChannel.OTHER),
+        ("kvm", "-id 1 -incoming file:/saved --incoming unix:/x", "qemu:1", IncomingChannel.OTHER),
+        ("qemu-img", "-uuid 1 -incoming tcp:0:1", "", IncomingChannel.NONE),
     ],
 )
 def test_other_command_lines_show_no_migration(comm, line, guest, unproven):
-    assert Process.of(comm, line.split()) == Process(comm, guest, False, unproven)
+    assert GuestProcess.from_command_line(comm, line.split()) == GuestProcess(comm, guest, False, unproven)
 
 
 JSON = st.recursive(
@@ -81,15 +85,15 @@ JSON = st.recursive(
 
 @given(st.lists(st.text() | JSON.map(json.dumps) | st.sampled_from(SOCKETS)), st.sampled_from(["defer", *OTHERS]))
 def test_one_value_that_is_no_socket_spoils_the_proof(values, other):
-    assert channel([*values, other]) is not Channel.SOCKET
+    assert parse_incoming([*values, other]) is not IncomingChannel.SOCKET
 
 
 @given(st.sampled_from(["file:", "exec:", "fd:"]), st.lists(st.text() | st.sampled_from(SOCKETS)))
 def test_no_name_of_a_file_or_a_program_makes_a_socket(kind, words):
-    assert channel([kind + ",".join(words)]) is Channel.OTHER
+    assert parse_incoming([kind + ",".join(words)]) is IncomingChannel.OTHER
 
 
-def test_only_an_outgoing_migration_that_has_sent_nothing_is_libvirts_word():
+def test_libvirt_confirms_only_an_outgoing_migration_that_has_sent_nothing():
     confirm_job(JOB.format(2, 5, 0))
     others = [JOB.format(2, operation, 0) for operation in range(11) if operation != 5]  # save, dump, snapshot ...
     over = [JOB.format(kind, 5, 0) for kind in (0, 3, 4, 5)]  # completed, failed, cancelled
@@ -137,7 +141,7 @@ def test_a_libvirt_that_cannot_be_asked_confirms_nothing(tmp_path, monkeypatch, 
     ("task", "uid", "confirms"),
     [("qmigrate:100", 0, True), ("qmigrate:1001", 0, False), ("qmsuspend:100", 0, False), ("qmigrate:100", 33, False)],
 )
-def test_the_word_of_proxmox_is_a_running_task_of_root_for_this_guest(tmp_path, task, uid, confirms):
+def test_proxmox_confirms_by_a_running_task_of_root_for_this_guest(tmp_path, task, uid, confirms):
     title = f"task UPID:pve1:0000A1B2:1004C3D2E:6B2F0A11:{task}:root@pam:"
     (tmp_path / "proc/8").mkdir(parents=True)  # one that ends meanwhile
     (tmp_path / "proc/7").mkdir()
@@ -150,9 +154,9 @@ def test_the_word_of_proxmox_is_a_running_task_of_root_for_this_guest(tmp_path, 
 @given(st.lists(st.integers(0, 1 << 64), min_size=17, max_size=17), st.binary())
 def test_written_and_discarded_sectors_are_counted(tmp_path_factory, fields, junk):
     root, dev = tmp_path_factory.mktemp("root"), DevNum(8, 0)
-    assert WriteCounts(root).of(dev) is None
+    assert WriteCounts(root).changed_sectors(dev) is None
     (stat := root / "sys/dev/block/8:0/stat").parent.mkdir(parents=True)
     stat.write_text("".join(f"{each:8} " for each in fields))
-    assert WriteCounts(root).of(dev) == fields[6] + fields[13]
+    assert WriteCounts(root).changed_sectors(dev) == fields[6] + fields[13]
     stat.write_bytes(junk)
-    assert isinstance(WriteCounts(root).of(dev), int | None)
+    assert isinstance(WriteCounts(root).changed_sectors(dev), int | None)

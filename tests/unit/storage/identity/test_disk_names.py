@@ -85,7 +85,7 @@ def test_a_drbd_volume_has_its_own_name_on_both_nodes_and_also_keeps_others_off_
     assert seen == [["drbd-r0_2", "scsi-ACME_DISK_DISK-A"], ["drbd-r0_2", "scsi-ACME_DISK_DISK-B"], ["drbd-r0_2"]]
 
 
-def test_a_drbd_device_whose_volume_cannot_be_told_is_refused_with_the_remedy(machine: Machine) -> None:
+def test_a_drbd_device_whose_volume_cannot_be_determined_is_refused_with_the_remedy(machine: Machine) -> None:
     machine.virtual("drbd1001", "147:1001")
     assert "mount -t debugfs" in at(machine, "147:1001").problem
 

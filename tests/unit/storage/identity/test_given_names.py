@@ -8,7 +8,7 @@ from pathlib import Path
 from lab_machine import A, C
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
-from enforcer.policy.match import Answer, match_device
+from enforcer.policy.match import MatchResult, match_device
 from enforcer.policy.rules import Match, Rule
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.sysfs import Unreadable
@@ -29,7 +29,7 @@ class Given:
             raise Unreadable(f"{disk.name} ({dev}) does not answer")
         return (name, WHERE) if name else None
 
-    def learn(self) -> bool:
+    def refresh(self) -> bool:
         return False
 
 
@@ -52,7 +52,7 @@ def test_a_rule_means_the_disk_by_either_name(san: Machine) -> None:
     for mask in ("given-db", A, "given-*", f"{A}/p1"):
         assert (
             match_device(Rule("r", frozenset({UseKind.MOUNT}), match=Match(device=(mask,))), at(san, "8:1", sda="db"))
-            is Answer.YES
+            is MatchResult.YES
         ), mask
 
 
@@ -75,7 +75,7 @@ def test_a_multipath_map_has_the_given_name_that_its_paths_have(san: Machine) ->
     assert "different LUNs" in at(san, "253:0", sda="db").problem
 
 
-def test_where_it_cannot_be_told_whether_a_name_was_given_the_disk_is_refused(san: Machine) -> None:
+def test_where_it_cannot_be_determined_whether_a_name_was_given_the_disk_is_refused(san: Machine) -> None:
     part = at(san, "8:1", sda="?")
     assert part.problem == part.unidentified == "sda (8:0) does not answer"
     assert taken(part) == [f"{A}/p1"], "the hardware's name goes on to keep the lease that it has"

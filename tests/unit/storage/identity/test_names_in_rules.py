@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from lab_machine import node_of_two
 
 from enforcer.model.disks.resource import Device, UseKind
-from enforcer.policy.match import Answer, match_device
+from enforcer.policy.match import MatchResult, match_device
 from enforcer.policy.rules import Match, Rule
 from tools.rig.machine import Machine, designator, naa, page83
 
@@ -44,10 +44,10 @@ def spelled(name: str) -> Iterator[str]:
         yield f"{found[1].upper()}:{found[2]}"
 
 
-def meant(mask: str, devices: tuple[Device, ...]) -> dict[str, Answer]:
+def meant(mask: str, devices: tuple[Device, ...]) -> dict[str, MatchResult]:
     rule = Rule("r", frozenset({UseKind.MOUNT}), match=Match(device=(mask,)))
     answers = {device.name: match_device(rule, device) for device in devices}
-    return {name: answer for name, answer in answers.items() if answer is not Answer.NO}
+    return {name: answer for name, answer in answers.items() if answer is not MatchResult.NO}
 
 
 def machine(root: Path, groups: list[tuple[str, str]], maps: list[str]) -> tuple[Device, ...]:
@@ -70,7 +70,7 @@ def machine(root: Path, groups: list[tuple[str, str]], maps: list[str]) -> tuple
             paths += 1
             made.scsi(disk, f"65:{16 * paths}", wire=f"rport-{paths}:0-1", vpd83=page83(naa(wwn)), serial=f"S{at}")
         made.dm(at, name, f"mpath-3{wwn}", *both)
-    return made.ids().all()
+    return made.ids().resolve_all()
 
 
 @pytest.mark.thorough
@@ -88,7 +88,7 @@ def test_any_name_that_a_device_shows_means_it_in_every_spelling(
         assert device.resources and not device.problem
         for name in device.aliases:
             here = meant(name, devices)
-            assert here[device.name] is Answer.YES
+            assert here[device.name] is MatchResult.YES
             others = {other.name for other in devices if {r.lun for r in other.resources} & {device.resources[0].lun}}
             assert set(here) <= others, f"{name} means another LUN, too"
             for mask in spelled(name):
@@ -120,8 +120,10 @@ def test_the_name_of_a_drbd_volume_means_it_with_the_disk_below_and_that_disk_al
     """Both of its nodes see the volume. A rule that only perhaps means it leaves it to defaults that refuse it."""
     made = node_of_two(Machine(tmp_path / "node"), "DISK-1")
     made.part("drbd0", 1, "147:1", name="drbd0p1")
-    devices = made.ids().all()
-    both = {"drbd0": Answer.YES, "drbd0p1": Answer.YES}
+    devices = made.ids().resolve_all()
+    both = {"drbd0": MatchResult.YES, "drbd0p1": MatchResult.YES}
     for mask in ("drbd-r0_0", "drbd-*", "/dev/drbd/by-res/r0"):
         assert meant(mask, devices) == both, mask
-    assert meant("scsi-ACME_DISK_DISK-1", devices) == {"sdc": Answer.YES} | dict.fromkeys(both, Answer.PERHAPS)
+    assert meant("scsi-ACME_DISK_DISK-1", devices) == {"sdc": MatchResult.YES} | dict.fromkeys(
+        both, MatchResult.PERHAPS
+    )

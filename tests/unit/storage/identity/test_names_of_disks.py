@@ -20,8 +20,8 @@ from lab_waiting import wait_for
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.settings import parse
 from enforcer.storage.identity import given_names
-from enforcer.storage.identity.contents import HEAD_BYTES, read_marks
-from enforcer.storage.identity.given_names import NamesOfDisks
+from enforcer.storage.identity.contents import HEAD_BYTES, read_content_ids
+from enforcer.storage.identity.given_names import GivenNameResolver
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.in_time import NOT_YET
 from tools.rig.disks import Does, LabDisks
@@ -43,7 +43,7 @@ class Node:
 
     def __init__(self, machine: Machine, text: str) -> None:
         self.machine, self.disks = machine, LabDisks(machine.root)
-        self.names = NamesOfDisks(parse(f"[disks]\n{text}", "f").disks.names, self.disks, machine.ids().resolve)
+        self.names = GivenNameResolver(parse(f"[disks]\n{text}", "f").disks.names, self.disks, machine.ids().resolve)
         self.ids = Identities(machine.root, given=self.names)
 
     def read(self, **contents: bytes) -> Node:
@@ -56,8 +56,8 @@ class Node:
         return self
 
     def look(self) -> bool:
-        self.ids.all()
-        return self.names.learn()
+        self.ids.resolve_all()
+        return self.names.refresh()
 
     def of(self, dev: DevNum) -> Device:
         return self.ids.resolve(dev)
@@ -87,7 +87,7 @@ def test_a_disk_is_known_by_what_one_of_its_partitions_holds(san: Machine) -> No
 
 
 def test_a_disk_is_known_by_its_physical_volume(san: Machine) -> None:
-    (mark,) = read_marks(lambda at, length: PV[at : at + length])
+    (mark,) = read_content_ids(lambda at, length: PV[at : at + length])
     assert Node(san, f"db = '{mark}'").read(sdc=PV).name(SDC) == "given-db"
 
 
@@ -135,7 +135,7 @@ def test_two_disks_that_call_themselves_alike_can_have_names_of_their_own(machin
 def test_one_disk_with_two_names_is_refused(san: Machine) -> None:
     both = bytearray(PV.ljust(HEAD_BYTES, b"\0"))
     both[1024 + 0x38 : 1024 + 0x3A], both[1024 + 0x68 : 1024 + 0x78] = b"\x53\xef", FS.bytes
-    (mark,) = (mark for mark in read_marks(lambda at, length: PV[at : at + length]))
+    (mark,) = (mark for mark in read_content_ids(lambda at, length: PV[at : at + length]))
     node = Node(san, f"a = '{mark}'\nb = 'UUID={FS}'").read(sdc=bytes(both))
     assert '"a" (f:2) and "b" (f:3)' in node.of(SDC).problem
 
@@ -146,7 +146,7 @@ def test_what_a_disk_stands_on_does_not_have_its_name(machine: Machine) -> None:
     node = Node(machine, f"db = 'UUID={FS}'")
     hardware = node.ids.resolve
     below = {VDB: (VDA,)}  # as DRBD, which shows from its beginning what its backing disk has
-    node.names = NamesOfDisks(
+    node.names = GivenNameResolver(
         parse(f"[disks]\ndb = 'UUID={FS}'", "f").disks.names,
         node.disks,
         lambda dev: Device(dev, dev and hardware(dev).name, (), (), below.get(dev, ()), size_bytes=MIB),
@@ -161,7 +161,7 @@ def test_a_disk_that_was_not_read_yet_is_refused_and_reading_it_is_left_to_other
     node.disks.write(SDC, 0, ext4(FS))
     assert "has not been read yet" in node.of(SDC).problem
     assert not node.disks.done
-    assert node.names.learn() and node.name(SDC) == "given-db"
+    assert node.names.refresh() and node.name(SDC) == "given-db"
     assert not node.of(SDC).late
 
 
@@ -172,7 +172,7 @@ def test_a_disk_is_read_once_and_another_one_in_its_place_again(san: Machine) ->
     node.disks.write(SDC, 0, ext4(OTHER))
     san.write(san.dirs["sdc"] / "diskseq", "77\n")
     assert "has not been read yet" in node.of(SDC).problem
-    assert node.names.learn() and node.name(SDC) == C
+    assert node.names.refresh() and node.name(SDC) == C
 
 
 def test_a_disk_that_hangs_is_refused_and_delays_no_other(san: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,13 +196,13 @@ def test_an_answer_that_comes_late_still_names_its_disk(san: Machine, monkeypatc
     answers.set()
     wait_for(lambda: SDC in node.names._arrived)
     node.disks.fail(Does.READ, SDC)  # a second read would be as slow
-    assert node.names.learn() and node.name(SDC) == "given-db"
+    assert node.names.refresh() and node.name(SDC) == "given-db"
     assert not node.of(SDC).late
 
 
 def test_without_names_no_disk_is_read(san: Machine) -> None:
     node = Node(san, "").read(sda=ext4(FS))
-    assert node.name(SDA) == A and not node.disks.done and not node.names.learn()
+    assert node.name(SDA) == A and not node.disks.done and not node.names.refresh()
 
 
 @pytest.mark.thorough
@@ -211,9 +211,9 @@ def test_hundreds_of_disks_are_read_in_a_thread_and_looked_up_at_once(machine: M
     node = Node(machine, "\n".join(f"d{n} = 'fs-uuid:{uuid.UUID(int=n)}'" for n in range(1, 50)))
     for number in range(400):
         disk = machine.plain(f"vd{number}", f"254:{number}", where=f"pci0/virtio{number}", serial=f"S{number}")
-        node.names._asked[DevNum(254, number)] = disk
+        node.names._requested[DevNum(254, number)] = disk
     node.disks.write(DevNum(254, 7), 0, ext4(uuid.UUID(int=7)))
-    worker = threading.Thread(target=node.names.learn)
+    worker = threading.Thread(target=node.names.refresh)
     worker.start()
     answers = 0
     while worker.is_alive():
@@ -235,7 +235,7 @@ def test_any_bytes_are_read_in_a_bounded_number_of_steps(data: bytes, at: int, m
         assert 0 <= offset < 1 << 63 and 0 < length <= MIB
         return bytes(disk[offset : offset + length])
 
-    read_marks(read)
+    read_content_ids(read)
     assert len(reads) < 250
 
 
@@ -243,16 +243,16 @@ def test_a_chain_of_logical_partitions_that_leads_back_ends() -> None:
     table = bytearray(512)
     table[446:462], table[510:512] = struct.pack("<B3xB3xII", 0, 5, 1, 9), b"\x55\xaa"
     read = partial(lambda data, at, length: (data * 200)[at % 512 : at % 512 + length], bytes(table))
-    assert read_marks(read) == frozenset()
+    assert read_content_ids(read) == frozenset()
 
 
 def test_what_is_linked_below_by_path_is_read_as_udev_writes_it(tmp_path: Path) -> None:
     (tmp_path / "pci-1").symlink_to("../../cciss/c0d0")
-    assert given_names._links(tmp_path) == {"cciss!c0d0": ["pci-1"]}
-    assert given_names._links(tmp_path / "none") == {}
+    assert given_names._read_links(tmp_path) == {"cciss!c0d0": ["pci-1"]}
+    assert given_names._read_links(tmp_path / "none") == {}
 
 
-def test_a_disk_that_udev_has_not_looked_at_is_refused_if_a_path_is_named(machine: Machine) -> None:
+def test_a_disk_that_udev_has_not_processed_is_refused_if_a_path_is_named(machine: Machine) -> None:
     """Its link may come a moment later. Nobody can tell before that it has no name."""
     machine.plain("vda", "254:0")
     database = machine.root / "run/udev/data"

@@ -89,14 +89,14 @@ def test_devices_are_the_same_together_as_one_by_one(san: Machine) -> None:
     ids = san.ids()
     devices = (*ids.devices(), DevNum(8, 240))
     for order in (devices, devices[::-1]):
-        assert ids.together(order) == [(ids.generation(dev), ids.resolve(dev)) for dev in order]
+        assert ids.resolve_many(order) == [(ids.generation(dev), ids.resolve(dev)) for dev in order]
 
 
-def test_the_disk_below_is_read_anew_for_the_next_batch(san: Machine) -> None:
+def test_the_disk_below_is_read_again_for_the_next_batch(san: Machine) -> None:
     ids, maps = san.ids(), [san.dm(number, f"map{number}", "", "sdc") for number in range(2)]
-    ids.together(maps)
+    ids.resolve_many(maps)
     san.write(san.dirs["sdc"] / "device/vpd_pg83", page83(naa("6" + "e" * 31)))
-    assert {r.lun for _, device in ids.together(maps) for r in device.resources} == {"wwn-0x6" + "e" * 31}
+    assert {r.lun for _, device in ids.resolve_many(maps) for r in device.resources} == {"wwn-0x6" + "e" * 31}
 
 
 # -- the volumes of a group ------------------------------------------------------------------------------------------
@@ -106,7 +106,9 @@ def on_disk(first: int) -> str:
     return f'type = "striped"\nstripes = ["pv0", {first}]'
 
 
-def group(volumes: dict[str, str], *, extent: int = 10, start: int = 100, disk: str = "a") -> metadata.Group:
+def group(
+    volumes: dict[str, str], *, extent: int = 10, start: int = 100, disk: str = "a"
+) -> metadata.VolumeGroupMetadata:
     """Each volume has one segment of two extents."""
     written = "".join(
         f'{name} {{\nid = "{name}"\nstatus = ["READ"]\n'
@@ -125,7 +127,7 @@ def place(volume: metadata.Volume) -> tuple[str, int, int]:
     return *segment.areas[0], segment.length
 
 
-def test_a_volume_that_has_moved_is_read_anew() -> None:
+def test_a_volume_that_has_moved_is_read_again() -> None:
     for first in (3, 4, 3):
         volumes = group({"x": on_disk(first), "y": on_disk(9)}).volumes
         assert (place(volumes["x"]), place(volumes["y"])) == (("a", 100 + 10 * first, 20), ("a", 190, 20))

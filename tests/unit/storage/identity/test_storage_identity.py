@@ -97,7 +97,7 @@ def test_an_lv_over_three_pvs_is_three_resources(san: Machine) -> None:
 def test_two_lvs_on_one_pv_do_not_meet_but_each_meets_the_pv(san: Machine) -> None:
     one = san.ids().resolve(san.dm(0, "vg-a", lv_uuid("a"), "sda1")).resources[0]
     two = san.ids().resolve(san.dm(1, "vg-b", lv_uuid("b"), "sda1")).resources[0]
-    assert not one.meets(two) and one.meets(at(san, "8:1").resources[0]) and two.meets(ResourceId(A))
+    assert not one.overlaps(two) and one.overlaps(at(san, "8:1").resources[0]) and two.overlaps(ResourceId(A))
 
 
 def test_a_snapshot_does_not_rename_its_origin(san: Machine) -> None:
@@ -106,7 +106,7 @@ def test_a_snapshot_does_not_rename_its_origin(san: Machine) -> None:
     origin = san.ids().resolve(san.dm(2, "vg-o", lv_uuid("o"), "dm-1")).resources
     san.dm(3, "vg-s-cow", lv_uuid("s", "cow"), "sda1")
     snapshot = san.ids().resolve(san.dm(4, "vg-s", lv_uuid("s"), "dm-1", "dm-3")).resources
-    assert before == origin and any(each.meets(origin[0]) for each in snapshot)
+    assert before == origin and any(each.overlaps(origin[0]) for each in snapshot)
 
 
 def test_two_thin_volumes_of_a_pool_meet(san: Machine) -> None:
@@ -372,7 +372,7 @@ def test_a_serial_cannot_forge_an_escape(machine: Machine) -> None:
 
 
 def test_this_machines_own_devices_are_resolved_without_an_exception() -> None:
-    for device in Identities().all():
+    for device in Identities().resolve_all():
         assert device.name and device.size_bytes >= 0 and device.resources == tuple(sorted(device.resources))
         assert all(alias.isascii() and alias.isprintable() for alias in device.aliases)
 

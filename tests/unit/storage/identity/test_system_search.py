@@ -12,7 +12,7 @@ import pytest
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import nodes
 from enforcer.storage.identity import system
-from enforcer.storage.identity.system import SystemSearch, system_devices
+from enforcer.storage.identity.system import CachedSystemSearch, system_devices
 from tools.rig.machine import Machine, lv_uuid
 
 SDA1, SDC1, SDD1 = DevNum(8, 1), DevNum(8, 33), DevNum(8, 49)
@@ -27,7 +27,7 @@ class Host:
         machine.write("on", "8:1")
         machine.write("proc/swaps", SWAPS)
         self.mount("8:1", "ext4")
-        self._search = SystemSearch(machine.ids(), ["/state"])
+        self._search = CachedSystemSearch(machine.ids(), ["/state"])
 
     def mount(self, dev: str, fstype: str, options: str = "rw") -> None:
         self.machine.write("dev/root", "8:1")

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from enforcer.model.disks.resource import TRANSPORTS, DevNum
-from enforcer.policy.engine import guards
+from enforcer.policy.engine import decide_guard
 from enforcer.policy.parse import parse
 from enforcer.storage.identity import stack
 from enforcer.storage.identity.map_memory import MapMemory
@@ -21,7 +21,7 @@ DISK, HEAD = DevNum(8, 0), "virtual/nvme-subsystem/nvme-subsys1"
 def guarded_as(device):
     """The transports whose rule guards the device. No default does."""
     text = '[defaults]\nunknown = "permit"\n[[rule]]\nid = "r"\non = "mount"\nmatch.transport = "{}"'
-    return {word for word in TRANSPORTS if guards(parse(text.format(word)), device).guarded}
+    return {word for word in TRANSPORTS if decide_guard(parse(text.format(word)), device).guarded}
 
 
 def lun(machine, name, number, wire):
@@ -44,7 +44,7 @@ def test_all_that_stands_on_a_lun_has_its_transport(san, monkeypatch):
     secret = san.dm(3, "secret", "CRYPT-LUKS2-x", "dm-2")
     san.virtual("loop0", "7:0", loop__backing_file="/dev/dm-3\n")
     monkeypatch.setattr(stack, "loop_backing", lambda *_: secret)
-    found = {device.name: guarded_as(device) for device in san.ids().all()}
+    found = {device.name: guarded_as(device) for device in san.ids().resolve_all()}
     assert found == {name: {"fc"} for name in san.dirs}
 
 
@@ -61,7 +61,7 @@ def test_the_disk_that_a_node_boots_from_stays_unguarded(san):
 def test_a_map_without_a_path_stays_guarded_for_the_next_daemon(san, remembers, words):
     devices = san.dm(0, "mpatha", "mpath-36a", "sda", "sdb"), san.dm(1, "vg-lv", lv_uuid("l"), "dm-0")
     if remembers:
-        Identities(san.root, memory=MapMemory(san.root / "maps")).all()
+        Identities(san.root, memory=MapMemory(san.root / "maps")).resolve_all()
     for name in ("sda", "sdb"):
         shutil.rmtree(san.dirs[name])
     after = Identities(san.root, memory=MapMemory(san.root / "maps"))
@@ -89,11 +89,11 @@ def test_a_ceph_image_is_rbd_and_has_one_name_under_any_number(machine):
     image = {"device__cluster_fsid": "f00d\n", "device__pool_id": "2\n", "device__image_id": "10ab\n"}
     for number in (0, 1):
         machine.plain(f"rbd{number}", f"252:{16 * number}", f"rbd/{number}", device__current_snap="-\n", **image)
-    first, second = machine.ids().all()
+    first, second = machine.ids().resolve_all()
     assert guarded_as(first) == {"rbd"} and first.resources == second.resources and not first.problem
 
 
-def test_a_ceph_image_that_tells_no_cluster_is_not_taken_for_a_local_disk(machine):
+def test_a_ceph_image_that_names_no_cluster_is_not_taken_for_a_local_disk(machine):
     machine.plain("rbd0", "252:0", "rbd/0")
     assert guarded_as(machine.ids().resolve(DevNum(252, 0))) == {"rbd"}
 
@@ -107,14 +107,14 @@ def test_volumes_of_longhorn_are_iscsi_and_differ_by_their_targets(machine):
         machine.write(disk / "device/vendor", "IET     \n")
         target = f"sys/devices/pci0/{session}/iscsi_session/session{number}/targetname"
         machine.write(target, f"iqn.2019-10.io.longhorn:pvc-{number}\n")
-    for number, device in enumerate(machine.ids().all()):
+    for number, device in enumerate(machine.ids().resolve_all()):
         assert guarded_as(device) == {"iscsi"} and f"pvc-{number}" in device.resources[0].lun and not device.problem
 
 
 @pytest.mark.parametrize(
     ("name", "attributes"), [("nbd0", {"pid": "7\n"}), ("ublkb0", {}), ("rnbd0", {}), ("ram0", {})]
 )
-def test_no_word_means_a_device_without_hardware(machine, name, attributes):
+def test_no_transport_keyword_means_a_device_without_hardware(machine, name, attributes):
     machine.virtual(name, "43:0", **attributes)
     device = machine.ids().resolve(DevNum(43, 0))
     assert not guarded_as(device) and device.attached_by == "local"

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from enforcer.model.disks import extents
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.dmtable import DmTarget
-from enforcer.storage.guests.qemu import Process
+from enforcer.storage.guests.qemu import GuestProcess
 from enforcer.storage.identity.names import LvmUuid
 from enforcer.storage.lvm import metadata, options, tables
-from enforcer.storage.lvm.commands import Command
+from enforcer.storage.lvm.commands import LvmCommand
 
 A, B = DevNum(8, 0), DevNum(8, 16)
 
@@ -55,7 +55,7 @@ GROUP = metadata.parse(TEXT)
 
 def table(lines):
     rows = (line.split(maxsplit=3) for line in lines.split(";"))
-    return tables.stretches(DmTarget(int(a), int(b), kind, rest.encode()) for a, b, kind, rest in rows)
+    return tables.mapped_segments(DmTarget(int(a), int(b), kind, rest.encode()) for a, b, kind, rest in rows)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def table(lines):
 )
 def test_a_table_fits_only_if_each_sector_is_where_the_group_has_it(volume, lines, fits):
     name, _, layer = volume.partition("-")
-    assert tables.fits(table(lines), LvmUuid("g1", f"{name}id", layer), {A: "aa", B: "bb"}, GROUP) is fits
+    assert tables.matches_metadata(table(lines), LvmUuid("g1", f"{name}id", layer), {A: "aa", B: "bb"}, GROUP) is fits
 
 
 def test_extents_count_from_the_start_of_the_lun_and_an_unknown_table_takes_the_whole_disk():
@@ -119,13 +119,16 @@ def test_the_map_of_an_unused_cache_pool_leads_to_its_metadata(used, first, fits
     pool = segment(0, 1, 'type = "cache-pool"\ndata = "fast_cdata"\nmetadata = "fast_cmeta"')
     user = {"x": segment(0, 1, 'type = "cache"\ncache_pool = "fast"')} if used else {}
     group = metadata.parse(text(fast=pool, fast_cmeta=linear(0, 1, 0), fast_cdata=linear(0, 1, 1), **user))
-    assert tables.fits(table(f"0 10 linear 8:0 {first}"), LvmUuid("g1", "fastid", ""), {A: "aa"}, group) is fits
+    assert (
+        tables.matches_metadata(table(f"0 10 linear 8:0 {first}"), LvmUuid("g1", "fastid", ""), {A: "aa"}, group)
+        is fits
+    )
 
 
 @pytest.mark.parametrize(("layer", "fits"), [("", False), ("real", True)])
 def test_the_external_origin_of_a_thin_snapshot_is_mapped_only_as_a_layer(layer, fits):
     group = metadata.parse(text(x=linear(0, 1, 0), snap=segment(0, 1, 'type = "thin"\nexternal_origin = "x"')))
-    assert tables.fits(table("0 10 linear 8:0 100"), LvmUuid("g1", "xid", layer), {A: "aa"}, group) is fits
+    assert tables.matches_metadata(table("0 10 linear 8:0 100"), LvmUuid("g1", "xid", layer), {A: "aa"}, group) is fits
 
 
 def test_a_thin_volume_is_made_of_its_pool():
@@ -151,7 +154,7 @@ def test_a_damaged_text_is_read_or_called_bad(at, cut, put):
     st.lists(st.sampled_from(["0", "1", "2", "8:0", "core", "-1", "x"])),
 )
 def test_any_parameters_give_extents(kind, words):
-    found = tables.stretches([DmTarget(0, 8, kind, " ".join(words).encode())])
+    found = tables.mapped_segments([DmTarget(0, 8, kind, " ".join(words).encode())])
     assert all(length > 0 for _, length in tables.extents_on(found, A, (0, 99)))
 
 
@@ -222,8 +225,8 @@ ALL = " ".join(GROUP.volumes)
     ],
 )
 def test_a_command_names_what_it_removes_or_rebuilds(line, named):
-    command = Command.of(shlex.split(line))
-    assert not command.doubt() and [volume.name for volume in command.volumes(GROUP)] == named.split()
+    command = LvmCommand.parse(shlex.split(line))
+    assert not command.unparsed_part() and [volume.name for volume in command.affected_volumes(GROUP)] == named.split()
 
 
 @pytest.mark.parametrize(
@@ -252,8 +255,8 @@ def test_a_command_names_what_it_removes_or_rebuilds(line, named):
     ],
 )
 def test_a_command_that_is_not_understood_whole_needs_all_volumes(line, doubt):
-    command = Command.of(shlex.split(line))
-    assert command.doubt() == doubt and command.volumes(GROUP) == list(GROUP.volumes.values())
+    command = LvmCommand.parse(shlex.split(line))
+    assert command.unparsed_part() == doubt and command.affected_volumes(GROUP) == list(GROUP.volumes.values())
 
 
 @pytest.mark.parametrize(("name", "tied"), [("cow", "cow origin snapshot0"), ("data", "data pool thin"), ("x", "x")])
@@ -262,11 +265,11 @@ def test_a_volume_is_tied_to_what_shares_its_parts(name, tied):
 
 
 def test_a_restore_needs_the_volumes_that_it_changes():
-    command = Command.of(["vgcfgrestore", "-f", "old", "vg"])
+    command = LvmCommand.parse(["vgcfgrestore", "-f", "old", "vg"])
     now = metadata.parse(text(same=linear(0, 1, 0), grown=linear(0, 2, 1), new=linear(0, 1, 5)))
     old = metadata.parse(text(same=linear(0, 1, 0), grown=linear(0, 1, 1), lost=linear(0, 1, 9)))
-    assert [volume.name for volume in command.volumes(now, backup=old)] == ["grown", "new"]
-    assert len(command.volumes(now)) == 3
+    assert [volume.name for volume in command.affected_volumes(now, backup=old)] == ["grown", "new"]
+    assert len(command.affected_volumes(now)) == 3
 
 
 WORDS = ["vg/x", "vg", "x", "@t", "/dev/sda", "-n", "-L", "+1", "-f", "--", "", "-s", "--abort", "--merge"]
@@ -274,12 +277,12 @@ WORDS = ["vg/x", "vg", "x", "@t", "/dev/sda", "-n", "-L", "+1", "-f", "--", "", 
 
 @given(st.sampled_from(sorted(options.KNOWN)), st.lists(st.sampled_from(WORDS) | st.text()))
 def test_an_unknown_option_or_a_tag_never_makes_a_command_need_less(name, words):
-    assert set(Command(name, words).volumes(GROUP)) <= set(GROUP.volumes.values())
-    assert len(Command(name, ["--unknown", *words]).volumes(GROUP)) == len(GROUP.volumes)
-    assert len(Command("lvremove", ["@t", *words]).volumes(GROUP)) == len(GROUP.volumes)
+    assert set(LvmCommand(name, words).affected_volumes(GROUP)) <= set(GROUP.volumes.values())
+    assert len(LvmCommand(name, ["--unknown", *words]).affected_volumes(GROUP)) == len(GROUP.volumes)
+    assert len(LvmCommand("lvremove", ["@t", *words]).affected_volumes(GROUP)) == len(GROUP.volumes)
 
 
 @given(st.lists(st.text() | st.sampled_from(["lvm", "pvmove", "-n", "vg/x", "-incoming", "-id", "/dev/mapper/"])))
 def test_any_command_line_is_understood(line):
-    assert set(Command.of(line).volumes(GROUP)) <= set(GROUP.volumes.values())
-    assert Process.of("kvm", line).heir_as.isprintable()
+    assert set(LvmCommand.parse(line).affected_volumes(GROUP)) <= set(GROUP.volumes.values())
+    assert GuestProcess.from_command_line("kvm", line).heir_name.isprintable()

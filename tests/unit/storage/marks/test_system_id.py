@@ -12,9 +12,9 @@ from lab_marks import PV
 from veto_disks import Image
 
 from enforcer.storage.marks import lvm_settings, system_id
-from enforcer.storage.marks.local import Local
-from enforcer.storage.marks.look import look
-from enforcer.storage.marks.lvm_settings import UnclearSettings
+from enforcer.storage.marks.local import LocalNames
+from enforcer.storage.marks.look import read_all_marks
+from enforcer.storage.marks.lvm_settings import LvmSettingsError
 from enforcer.storage.marks.system_id import SystemIds
 
 MACHINE = "0123456789abcdef0123456789abcdef"
@@ -24,7 +24,7 @@ def learn(root: Path, settings: str, machine: str = MACHINE + "\n", host: str = 
     (root / "etc/lvm").mkdir(parents=True, exist_ok=True)
     (root / "etc/lvm/lvm.conf").write_text(settings)
     (root / "etc/machine-id").write_text(machine)
-    return system_id.learn(root, host)
+    return system_id.read_system_ids(root, host)
 
 
 def source(name: str) -> str:
@@ -73,7 +73,7 @@ def test_localhost_is_no_name_of_one_host(tmp_path: Path) -> None:
 
 def test_a_refusal_says_why_our_own_group_is_not_known_as_ours() -> None:
     disk = Image(PV + bytes(1 << 20))
-    (mark,) = look(disk, lambda: Local(no_system_id="set global/system_id_source in lvm.conf"))
+    (mark,) = read_all_marks(disk, lambda: LocalNames(no_system_id="set global/system_id_source in lvm.conf"))
     assert mark.remedy.endswith("If the group is this node's own: set global/system_id_source in lvm.conf")
 
 
@@ -81,5 +81,5 @@ def test_a_refusal_says_why_our_own_group_is_not_known_as_ours() -> None:
 def test_any_settings_are_read_or_refused(text: str) -> None:
     try:
         lvm_settings.parse(text)
-    except UnclearSettings as error:
+    except LvmSettingsError as error:
         assert str(error).startswith("line ")

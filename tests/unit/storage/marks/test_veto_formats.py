@@ -17,8 +17,8 @@ from veto_marks import HERE, MIB, anything, bounded, only, owners, seen
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.lvm.label import crc
 from enforcer.storage.marks import lvm, medium, mmp, ocfs2, reservation, sanlock
-from enforcer.storage.marks.look import look
-from enforcer.storage.marks.marks import Damaged
+from enforcer.storage.marks.look import read_all_marks
+from enforcer.storage.marks.marks import DamagedMark
 from enforcer.storage.marks.reservation import PersistentReserveIn
 
 # -- LVM -------------------------------------------------------------------------------------------------------------
@@ -43,7 +43,7 @@ def rewritten(text: bytes, *, at: int = 4096) -> Image:
 
 def test_a_volume_group_with_a_system_id_belongs_to_it() -> None:
     mark = only(Image(PV))
-    assert (mark.layer, mark.owner, mark.says) == (
+    assert (mark.layer, mark.owner, mark.description) == (
         "lvm-system-id",
         "ha1",
         "the system ID of its volume group mgvg: ha1",
@@ -103,8 +103,8 @@ def test_a_spoilt_volume_group(spoilt: list[tuple[int, bytes]], properly: bool) 
 @anything
 @given(st.binary(max_size=600))
 def test_any_text_of_a_volume_group(text: bytes) -> None:
-    with contextlib.suppress(Damaged):
-        lvm.values(b"vg {\n" + text)
+    with contextlib.suppress(DamagedMark):
+        lvm.parse_values(b"vg {\n" + text)
     bounded(rewritten(b"vg {\n" + text))
 
 
@@ -112,10 +112,10 @@ def test_a_file_is_a_disk_without_reservations(tmp_path: Path) -> None:
     path = tmp_path / "disk"
     path.write_bytes(PV)
     with path.open("rb") as file:
-        disk = medium.Disk(OpenDisk(file.fileno()))
+        disk = medium.DiskMedium(OpenDisk(file.fileno()))
         assert disk.read(512, 8) == b"LABELONE" and disk.read(8000, 4096) == PV[8000:]
         assert disk.reserve_in(PersistentReserveIn.READ_RESERVATION) is None
-        assert [mark.owner for mark in look(disk, lambda: HERE)] == ["ha1"]
+        assert [mark.owner for mark in read_all_marks(disk, lambda: HERE)] == ["ha1"]
 
 
 def test_every_layer_has_its_own_name() -> None:

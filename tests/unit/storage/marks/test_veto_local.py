@@ -39,7 +39,7 @@ def test_the_initiators_of_this_node(tmp_path: Path) -> None:
         },
     )
     assert set(local.initiators(tmp_path)) == {"iqn.2026-11.mg:node1", "fc.5001438012345678", "sas.500605b000000001"}
-    learnt = local.learn("node-1", root=tmp_path)
+    learnt = local.read_local_names("node-1", root=tmp_path)
     assert "node-1" in learnt.names and len(learnt.initiators) == 3
 
 
@@ -49,14 +49,17 @@ def test_any_configuration(text: str) -> None:
 
 
 def test_nothing_is_known_of_a_machine_without_these_files(tmp_path: Path) -> None:
-    assert local.learn("", root=tmp_path).ocfs2 == {} and "" not in local.learn("", root=tmp_path).names
+    assert (
+        local.read_local_names("", root=tmp_path).ocfs2 == {}
+        and "" not in local.read_local_names("", root=tmp_path).names
+    )
 
 
 def test_lvm_settings_in_another_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """LVM itself goes by this variable, so the daemon does too."""
     tree(tmp_path, srv__lvm__lvm_dot_conf='global/system_id_source = "lvmlocal" local/system_id = "there"')
-    assert "there" not in local.learn("node-1", root=tmp_path).names
+    assert "there" not in local.read_local_names("node-1", root=tmp_path).names
     monkeypatch.setenv("LVM_SYSTEM_DIR", "/srv/lvm")
-    assert "there" in local.learn("node-1", root=tmp_path).names
+    assert "there" in local.read_local_names("node-1", root=tmp_path).names
     monkeypatch.setenv("LVM_SYSTEM_DIR", "")
-    assert "set global/system_id_source" in local.learn("node-1", root=tmp_path).no_system_id
+    assert "set global/system_id_source" in local.read_local_names("node-1", root=tmp_path).no_system_id

@@ -14,10 +14,10 @@ from veto_disks import Image
 from veto_marks import HERE, anything, bounded, only, owners, seen
 
 from enforcer.storage.commands.answers import sense_codes
-from enforcer.storage.commands.not_now import NotNow
+from enforcer.storage.commands.not_now import StorageNotReady
 from enforcer.storage.marks import reservation
 from enforcer.storage.marks.look import HEAD_BYTES
-from enforcer.storage.marks.marks import Damaged
+from enforcer.storage.marks.marks import DamagedMark
 from enforcer.storage.marks.reservation import PersistentReserveIn
 from enforcer.storage.reservations.keys import new_key
 
@@ -70,16 +70,16 @@ def test_a_reservation_objects_if_it_keeps_us_out(disk: Image, may: bool) -> Non
 def test_all_keys_that_are_registered_are_read() -> None:
     """READ KEYS, SPC-4 6.15.2."""
     answer = struct.pack(">IIQQ", 7, 16, 0x4D45_0000_0400_0001, 0xA1)
-    assert reservation.keys(answer) == (0x4D45_0000_0400_0001, 0xA1)
-    assert reservation.keys(struct.pack(">II", 7, 0)) == ()
-    with pytest.raises(Damaged):
-        reservation.keys(answer[:-1])
+    assert reservation.parse_keys(answer) == (0x4D45_0000_0400_0001, 0xA1)
+    assert reservation.parse_keys(struct.pack(">II", 7, 0)) == ()
+    with pytest.raises(DamagedMark):
+        reservation.parse_keys(answer[:-1])
 
 
-def test_a_target_that_does_not_say_who_is_registered_is_told_by_its_key() -> None:
+def test_a_target_that_does_not_say_who_is_registered_is_identified_by_its_key() -> None:
     disk = target(1, (new_key("node-2"), True, OURS))
     disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
-    assert "(Write Exclusive): held by key 0x4d45" in only(disk).says
+    assert "(Write Exclusive): held by key 0x4d45" in only(disk).description
     disk = target(1, (new_key("node-1"), True, OURS))
     disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
     assert seen(disk) == ()
@@ -96,7 +96,7 @@ def test_another_programs_reservation_is_no_mark_if_the_names_cannot_be_compared
     if name is None:
         disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
     assert seen(disk) == ()
-    assert reservation.marks(disk.reserve_in, lambda: HERE.initiators, refused=lambda: True)
+    assert reservation.read_marks(disk.reserve_in, lambda: HERE.initiators, refused=lambda: True)
 
 
 @pytest.mark.parametrize("failing", list(PersistentReserveIn))
@@ -118,7 +118,7 @@ def test_a_failed_query_is_no_mark_if_the_sectors_can_be_read(failing, answer, m
 
 
 def test_a_query_that_meets_a_transition_is_repeated_after_the_read(monkeypatch) -> None:
-    disk, answers = target(5, (0xA1, True, THEIRS)), [NotNow(errno.EAGAIN, "in transition")]
+    disk, answers = target(5, (0xA1, True, THEIRS)), [StorageNotReady(errno.EAGAIN, "in transition")]
 
     def reserve_in(action):
         if answers:
@@ -142,5 +142,5 @@ def test_any_answer_of_a_target(one: bytes, two: bytes) -> None:
     disk = Image(bytes(HEAD_BYTES))
     disk.answers = {PersistentReserveIn.READ_RESERVATION: one, PersistentReserveIn.READ_FULL_STATUS: two}
     bounded(disk)
-    with contextlib.suppress(Damaged):
-        reservation.registrants(two)
+    with contextlib.suppress(DamagedMark):
+        reservation.parse_registrants(two)

@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 
 from enforcer.storage.marks.marks import (
     SKEW_S,
-    Damaged,
+    DamagedMark,
     Mark,
+    MarkObjection,
     MarkOwners,
-    Objection,
-    Silence,
-    damaged,
-    moved,
+    SilenceFact,
+    damaged_mark,
     objections,
+    objections_for_changes,
 )
 
 THEIRS = Mark("ext4-mmp", "", "node-2", "its MMP block: mounted on node-2", b"30", 1000.0, remedy="umount it")
@@ -37,15 +37,17 @@ mark_lists = st.lists(
 fact_sets = st.builds(
     MarkOwners,
     st.frozensets(names.filter(bool), max_size=1),
-    st.dictionaries(names.filter(bool), st.builds(Silence, st.floats(0, 4000), st.just("it was fenced")), max_size=2),
+    st.dictionaries(
+        names.filter(bool), st.builds(SilenceFact, st.floats(0, 4000), st.just("it was fenced")), max_size=2
+    ),
 )
 
 
 def silent(at_s: float, node: str = "node-2") -> MarkOwners:
-    return replace(HERE, silent={node: Silence(at_s, "it was fenced")})
+    return replace(HERE, silent={node: SilenceFact(at_s, "it was fenced")})
 
 
-def objection(mark: Mark, facts: MarkOwners) -> Objection:
+def objection(mark: Mark, facts: MarkOwners) -> MarkObjection:
     found = objections([mark], facts)
     assert len(found) == 1
     return found[0]
@@ -80,17 +82,17 @@ def test_what_the_storage_refuses_no_fact_excuses() -> None:
     assert found.sentence.endswith("the storage would refuse our writes")
 
 
-def test_what_moves_objects_whoever_it_is() -> None:
+def test_a_mark_that_moves_objects_whatever_its_owner() -> None:
     after = replace(OURS, pulse=b"31")
-    assert [o.layer for o in moved([OURS], [after])] == ["ext4-mmp"]
-    assert moved([OURS], [OURS]) == () and moved([OURS], []) == ()
-    assert moved([], [OURS]) and moved([replace(OURS, key="other")], [OURS])
+    assert [o.layer for o in objections_for_changes([OURS], [after])] == ["ext4-mmp"]
+    assert objections_for_changes([OURS], [OURS]) == () and objections_for_changes([OURS], []) == ()
+    assert objections_for_changes([], [OURS]) and objections_for_changes([replace(OURS, key="other")], [OURS])
 
 
 def test_a_damaged_mark_is_nobodys_and_may_still_move() -> None:
-    one, two = (damaged("ext4-mmp", Damaged("its checksum is wrong", data)) for data in (b"1", b"2"))
-    assert objections([one], MarkOwners()) == () and moved([one], [one]) == ()
-    assert moved([one], [two])
+    one, two = (damaged_mark("ext4-mmp", DamagedMark("its checksum is wrong", data)) for data in (b"1", b"2"))
+    assert objections([one], MarkOwners()) == () and objections_for_changes([one], [one]) == ()
+    assert objections_for_changes([one], [two])
 
 
 @given(mark_lists, fact_sets)
@@ -103,5 +105,5 @@ def test_more_facts_never_make_more_objections_and_none_make_the_most(found: lis
 @given(mark_lists, fact_sets)
 def test_an_excuse_has_a_name(found: list[Mark], facts: MarkOwners) -> None:
     for mark in found:
-        if mark.owner is not None and facts.excuse(mark):
+        if mark.owner is not None and facts.excuses(mark):
             assert mark.owner in facts.own or mark.owner in facts.silent

@@ -17,10 +17,10 @@ from lab_pool_labels import SPARE, ZFS_LIST_AT, native, xdr, zfs_label
 from enforcer.model.disks.pools import Pool, PoolKind, is_pool, pools_in
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease_names import name_of, resource_of
-from enforcer.storage.identity.system import SystemSearch
+from enforcer.storage.identity.system import CachedSystemSearch
 from enforcer.storage.pools import md, nvlist
-from enforcer.storage.pools.labels import Label, parse_label
-from enforcer.storage.pools.zfs import Config, read_command
+from enforcer.storage.pools.labels import PoolLabel, parse_label
+from enforcer.storage.pools.zfs import ZfsConfig, read_command
 from enforcer.util.errors import UsageError
 from tools.rig.disks import LabDisks
 from tools.rig.labels import md_label
@@ -57,13 +57,13 @@ damage = st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 255)), max_size
 
 @given(pairs=lists)
 def test_a_native_list_is_read_as_it_was_written(pairs):
-    assert nvlist.native(native(pairs)) == pairs
+    assert nvlist.parse_native(native(pairs)) == pairs
 
 
 @given(pairs=lists, changes=damage, length=st.integers(0, 2000))
 def test_a_damaged_native_list_is_read_or_refused(pairs, changes, length):
     with contextlib.suppress(ValueError):
-        assert isinstance(nvlist.native(_damaged(native(pairs), changes)[:length]), dict)
+        assert isinstance(nvlist.parse_native(_damaged(native(pairs), changes)[:length]), dict)
 
 
 @given(pairs=st.dictionaries(names, flat, max_size=6), length=st.integers(0, 400))
@@ -85,7 +85,7 @@ def test_any_label_names_only_pools_that_have_a_lease_and_a_printable_name(chang
 def test_a_superblock_of_md_counts_only_at_the_place_that_it_names(at):
     (array,) = label_of(PoolKind.MD, {at: md_label(UUID, at=at)}).pools
     assert (array.id, str(array)) == (UUID.hex(), "md array books")
-    assert label_of(PoolKind.MD, {at: md_label(UUID, at=at + 1024)}) == Label()
+    assert label_of(PoolKind.MD, {at: md_label(UUID, at=at + 1024)}) == PoolLabel()
 
 
 @pytest.mark.parametrize("copy", [0, 1, 14, 15])
@@ -105,13 +105,15 @@ def test_a_bad_sector_hides_no_label_that_lies_elsewhere():
 
 
 def test_a_detached_disk_and_a_spare_name_no_pool():
-    assert label_of(PoolKind.ZFS, {ZFS_LIST_AT: zfs_label(7, txg=0)}) == Label()
-    assert label_of(PoolKind.ZFS, {ZFS_LIST_AT: SPARE}) == Label(auxiliary=True)
+    assert label_of(PoolKind.ZFS, {ZFS_LIST_AT: zfs_label(7, txg=0)}) == PoolLabel()
+    assert label_of(PoolKind.ZFS, {ZFS_LIST_AT: SPARE}) == PoolLabel(auxiliary=True)
 
 
 def test_each_driver_reads_only_its_own_label():
     assert (
-        label_of(PoolKind.MD, {ZFS_LIST_AT: zfs_label(7)}) == label_of(PoolKind.ZFS, {4096: md_label(UUID)}) == Label()
+        label_of(PoolKind.MD, {ZFS_LIST_AT: zfs_label(7)})
+        == label_of(PoolKind.ZFS, {4096: md_label(UUID)})
+        == PoolLabel()
     )
 
 
@@ -131,7 +133,7 @@ def test_the_disks_of_a_command_are_read_from_its_caller():
     config = ctypes.create_string_buffer(native({b"name": b"tank", b"pool_guid": 7, b"vdev_tree": tree}))
     command = ctypes.create_string_buffer(b"tank", 14000)
     struct.pack_into("=QQ", command, 12600, ctypes.addressof(config), len(config))
-    expected = Config(TANK, (b"/dev/a", b"/dev/b", b"/dev/log"), (b"/dev/s", b"/dev/c"))
+    expected = ZfsConfig(TANK, (b"/dev/a", b"/dev/b", b"/dev/log"), (b"/dev/s", b"/dev/c"))
     assert read_command(os.getpid(), ctypes.addressof(command)) == (b"tank", expected)
     for at, size in ((8, 100), (1 << 63, 100), (ctypes.addressof(config), 1 << 40)):
         struct.pack_into("=QQ", command, 12600, at, size)
@@ -157,18 +159,18 @@ def test_the_members_of_inactive_arrays_and_failed_ones_are_in_use(two_disks):
 def test_only_the_disks_whose_label_names_the_root_pool_are_the_systems_own(two_disks, monkeypatch):
     """sdb has the path that a missing member once had."""
     numbers = {b"/dev/sda": DevNum(8, 0), b"/dev/sdb": DevNum(8, 16)}
-    monkeypatch.setattr("enforcer.storage.mounts.node", lambda _, path: [numbers[path]] if path in numbers else [])
+    monkeypatch.setattr("enforcer.storage.mounts.device_at", lambda _, path: [numbers[path]] if path in numbers else [])
     disks = LabDisks(two_disks.root)
     disks.write(DevNum(8, 0), ZFS_LIST_AT, zfs_label(7))
     disks.write(DevNum(8, 16), ZFS_LIST_AT, zfs_label(8))
-    disks.zfs = SimpleNamespace(all=lambda: {b"tank": Config(TANK, tuple(numbers))})
+    disks.zfs = SimpleNamespace(all=lambda: {b"tank": ZfsConfig(TANK, tuple(numbers))})
     monkeypatch.setattr("enforcer.storage.identity.system.filesystem_of", lambda _: DevNum(0, 44))
     two_disks.mountinfo("22 1 0:44 / / rw - zfs tank/ROOT/debian rw\n")
-    search = SystemSearch(two_disks.ids(), disks=disks)
+    search = CachedSystemSearch(two_disks.ids(), disks=disks)
     assert search(guarded=lambda _: False).reasons == {DevNum(8, 0): "holds /"}
 
     def busy():
         raise TimeoutError
 
-    disks.zfs.all = busy
+    disks.zfs.configs = busy
     assert search(guarded=lambda _: False).reasons == {DevNum(8, 0): "holds /"}

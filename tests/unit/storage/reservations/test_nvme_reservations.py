@@ -29,8 +29,8 @@ def disks_with(array: Array, *, short: bool = False) -> LabDisks:
 
 
 def marks(array: Array, *, short: bool = False) -> tuple[Mark, ...]:
-    with medium.opened(disks_with(array, short=short), DEV) as disk:
-        return reservation.marks(disk.reserve_in, frozenset)
+    with medium.open_medium(disks_with(array, short=short), DEV) as disk:
+        return reservation.read_marks(disk.reserve_in, frozenset)
 
 
 @given(KEYS, st.sampled_from([WE, 3, WERO, 6]), st.booleans(), st.booleans(), st.data())
@@ -54,7 +54,7 @@ def test_any_bytes_are_a_report_or_an_os_error(head: bytes, rest: bytes, extende
 
 
 def test_a_report_of_more_than_a_page_is_read_whole() -> None:
-    with commands.opened(disks_with(Array({f"host-{n}": n for n in range(1, 101)})), DEV) as port:
+    with commands.open_port(disks_with(Array({f"host-{n}": n for n in range(1, 101)})), DEV) as port:
         assert port.report().keys == frozenset(range(1, 101))
 
 
@@ -75,4 +75,7 @@ def test_a_report_of_more_than_a_page_is_read_whole() -> None:
 def test_the_veto_objects_if_the_namespace_would_refuse_this_host(array: Array, objects: bool, short: bool) -> None:
     found = marks(array, short=short)
     assert len(found) == objects
-    assert all("NVMe reservation" in x.says and b"other".hex() in x.says and "nvme resv" in x.remedy for x in found)
+    assert all(
+        "NVMe reservation" in x.description and b"other".hex() in x.description and "nvme resv" in x.remedy
+        for x in found
+    )

@@ -14,7 +14,7 @@ from lab_waiting import HANG_S, wait_for
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.identity import stack
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import TimedCalls
 from tools.rig.machine import Machine
 
 beside_a_dead_server = pytest.mark.skipif(not lab_dead_server.possible(), reason="users may not serve files here")
@@ -41,12 +41,12 @@ except BlockingIOError:
 
 
 @beside_a_dead_server
-def test_a_path_that_leads_through_it_is_told_by_its_text(tmp_path: Path) -> None:
+def test_a_path_that_leads_through_it_is_recognised_by_its_text(tmp_path: Path) -> None:
     assert lab_dead_server.run_beside(tmp_path, PATHS) == "it would wait True\n"
 
 
 @pytest.mark.parametrize("path", ["/dev/null", "/"])
-def test_a_look_says_what_stat_says(path: str) -> None:
+def test_a_lookup_returns_what_stat_returns(path: str) -> None:
     names, info = ("st_mode", "st_ino", "st_dev", "st_rdev"), Path(path).stat()
     fd = os.open(path, os.O_PATH)
     try:
@@ -56,7 +56,7 @@ def test_a_look_says_what_stat_says(path: str) -> None:
         os.close(fd)
 
 
-def test_a_look_at_nothing_raises_what_stat_raises() -> None:
+def test_a_lookup_of_nothing_raises_what_stat_raises() -> None:
     with pytest.raises(FileNotFoundError):
         cached_stat(Path("/nonexistent"))
 
@@ -81,12 +81,12 @@ def test_a_loop_over_a_file_of_it_is_a_problem_until_it_answers(san: Machine, mo
 
 
 def test_a_question_that_is_answered_late_is_asked_again() -> None:
-    in_time, answers = InTime(0.01), threading.Event()
+    in_time, answers = TimedCalls(0.01), threading.Event()
     for _ in range(3):
         with pytest.raises(TimeoutError):
-            in_time.ask("x", lambda: answers.wait(HANG_S))
-    assert in_time.ask("y", lambda: 5) == 5
+            in_time.call("x", lambda: answers.wait(HANG_S))
+    assert in_time.call("y", lambda: 5) == 5
     answers.set()
     wait_for(lambda: not [thread for thread in threading.enumerate() if thread.name == "in-time"])
     with pytest.raises(ZeroDivisionError):
-        in_time.ask("x", lambda: 1 // 0)
+        in_time.call("x", lambda: 1 // 0)

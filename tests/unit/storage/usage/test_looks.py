@@ -15,8 +15,8 @@ from lab_waiting import HANG_S, LONG_S, in_vain, pass_s, until, wait_for
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.usage import process_scans, scan
-from enforcer.storage.usage.process_scans import Looks, SharedLook
-from enforcer.storage.usage.scan import Stats, Usage
+from enforcer.storage.usage.process_scans import ProcessScanScheduler, SharedProcessScan
+from enforcer.storage.usage.scan import FileStatter, Usage
 
 
 class Scans:
@@ -44,13 +44,13 @@ def scans() -> Iterator[Scans]:
     made.over.set()
 
 
-def test_a_slow_look_is_waited_for_and_one_more_serves_all_who_came_during_it(scans: Scans) -> None:
+def test_a_slow_scan_is_waited_for_and_one_more_serves_all_callers_that_came_during_it(scans: Scans) -> None:
     async def scenario() -> None:
         pass_s(0)
-        shared = Looks(scans)
-        first = asyncio.create_task(shared.fresh())
+        shared = ProcessScanScheduler(scans)
+        first = asyncio.create_task(shared.scan())
         await until(lambda: scans.begun)
-        later = asyncio.gather(*(shared.fresh() for _ in range(60)))
+        later = asyncio.gather(*(shared.scan() for _ in range(60)))
         for _ in range(3):
             wait_for(lambda before=scans.turns: scans.turns > before + 4)
             pass_s(LONG_S)
@@ -63,39 +63,41 @@ def test_a_slow_look_is_waited_for_and_one_more_serves_all_who_came_during_it(sc
     asyncio.run(scenario())
 
 
-def test_another_look_begins_beside_one_that_is_stuck(scans: Scans) -> None:
+def test_another_scan_starts_beside_one_that_is_stuck(scans: Scans) -> None:
     scans.hangs = True
-    assert asyncio.run(in_vain(Looks(scans).fresh(), lambda: scans.begun)).keys().isdisjoint({DevNum(8, 1)})
+    assert (
+        asyncio.run(in_vain(ProcessScanScheduler(scans).scan(), lambda: scans.begun)).keys().isdisjoint({DevNum(8, 1)})
+    )
 
 
-def test_the_error_of_a_look_reaches_its_callers_and_the_next_look_is_made() -> None:
+def test_the_error_of_a_scan_reaches_its_callers_and_the_next_scan_is_made() -> None:
     answers = [{}]
 
     async def scenario() -> None:
-        shared = Looks(lambda: answers.pop())
-        assert await shared.fresh() == {}
+        shared = ProcessScanScheduler(lambda: answers.pop())
+        assert await shared.scan() == {}
         with pytest.raises(IndexError):
-            await shared.fresh()
+            await shared.scan()
         answers.append({})
-        assert await shared.fresh() == {}
+        assert await shared.scan() == {}
 
     asyncio.run(scenario())
 
 
-def test_a_way_out_looks_once_for_all_luns_and_again_when_that_is_old(scans: Scans, monkeypatch) -> None:
+def test_an_offline_command_scans_once_for_all_luns_and_again_when_that_is_old(scans: Scans, monkeypatch) -> None:
     scans.over.set()
-    shared = SharedLook(scans)
+    shared = SharedProcessScan(scans)
     monkeypatch.setattr(process_scans, "_FRESH_S", HANG_S)
     with ThreadPoolExecutor(4) as threads:
-        assert {dev for found in threads.map(SharedLook.recent, [shared] * 8) for dev in found} == {DevNum(8, 1)}
+        assert {dev for found in threads.map(SharedProcessScan.recent, [shared] * 8) for dev in found} == {DevNum(8, 1)}
     monkeypatch.setattr(process_scans, "_FRESH_S", -1)
     assert list(shared.recent()) == [DevNum(8, 2)]
 
 
-def test_a_way_out_gives_up_on_a_stuck_look_once(scans: Scans, monkeypatch) -> None:
+def test_an_offline_command_gives_up_on_a_stuck_scan_once(scans: Scans, monkeypatch) -> None:
     scans.hangs = True
     monkeypatch.setattr(process_scans, "_STUCK_S", 0.01)
-    shared = SharedLook(scans)
+    shared = SharedProcessScan(scans)
     for _ in range(2):
         with pytest.raises(TimeoutError):
             shared.recent()
@@ -115,7 +117,7 @@ def open_file(root: Path, pid: int, mount_id: int, target: str) -> None:
 def test_a_scan_passes_over_a_mount_only_while_another_scan_is_stuck_on_it(tmp_path, monkeypatch, answers) -> None:
     open_file(tmp_path, 1, 77, "/lazily/unmounted")
     open_file(tmp_path, 2, 5, "/dev/sdb")
-    stats, over = Stats(), threading.Event()
+    stats, over = FileStatter(), threading.Event()
     first = threading.Thread(target=scan.scan, args=(tmp_path,), kwargs={"stats": stats})
 
     def stat(file: str) -> os.stat_result:
@@ -128,10 +130,10 @@ def test_a_scan_passes_over_a_mount_only_while_another_scan_is_stuck_on_it(tmp_p
         return os.stat_result((0o060600, *[0] * 9), {"st_rdev": os.makedev(8, pid)})
 
     monkeypatch.setattr(scan, "cached_stat", stat)
-    monkeypatch.setattr(scan, "_SILENT_S", 0)
+    monkeypatch.setattr(scan, "_HUNG_S", 0)
     first.start()
     try:
-        wait_for(stats.silent)
+        wait_for(stats.hung_mounts)
         assert {dev.minor for dev in scan.scan(tmp_path, stats=stats)} == ({1, 2} if answers else {2})
     finally:
         over.set()

@@ -7,7 +7,7 @@ import pytest
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import gate_questions, mounts
-from enforcer.storage.gate_questions import Claimant
+from enforcer.storage.gate_questions import ExclusiveOwner
 from enforcer.storage.usage import scan
 from enforcer.storage.usage.exports import ExportedDevices
 from tools.rig.machine import Machine, lv_uuid
@@ -19,48 +19,48 @@ CLAIMED = "claimed by an unknown holder"
 STATUS = "Status: ACTIVATED  Max Queue Depth: 0  SectorSize: 512  HwMaxSectors: 64\n        "
 
 
-def _found(san: Machine, claims: dict[DevNum, Claimant] | None = None) -> dict[DevNum, str]:
+def _found(san: Machine, claims: dict[DevNum, ExclusiveOwner] | None = None) -> dict[DevNum, str]:
     exported = ExportedDevices(san.root, lambda _: True)
-    found = scan.scan(san.root, lambda dev: (claims or {}).get(dev, Claimant.NOBODY), exported)
-    return {dev: used.sentence() for dev, used in found.items()}
+    found = scan.scan(san.root, lambda dev: (claims or {}).get(dev, ExclusiveOwner.NOBODY), exported)
+    return {dev: used.describe() for dev, used in found.items()}
 
 
 def test_a_claim_without_a_name_is_a_use(san: Machine) -> None:
-    assert _found(san, {SDC: Claimant.OTHER}) == {SDC: CLAIMED}
+    assert _found(san, {SDC: ExclusiveOwner.OTHER}) == {SDC: CLAIMED}
 
 
 def test_the_claim_on_a_partition_is_no_use_of_its_disk(san: Machine) -> None:
-    assert _found(san, {SDC: Claimant.OTHER, SDC1: Claimant.OTHER}) == {SDC1: CLAIMED}
+    assert _found(san, {SDC: ExclusiveOwner.OTHER, SDC1: ExclusiveOwner.OTHER}) == {SDC1: CLAIMED}
 
 
 def test_a_map_is_no_unknown_holder_even_before_sysfs_shows_it(san: Machine) -> None:
-    claims = {SDC: Claimant.OTHER, SDC1: Claimant.MAPPER, SDD: Claimant.MAPPER}
+    claims = {SDC: ExclusiveOwner.OTHER, SDC1: ExclusiveOwner.MAPPER, SDD: ExclusiveOwner.MAPPER}
     assert _found(san, claims) == {}
     san.dm(0, "vg-x", lv_uuid("x"), "sdc1")
     assert _found(san, claims) == {SDC1: "held by dm-0"}
 
 
-def test_a_claim_that_ends_during_the_look_is_no_use(san: Machine) -> None:
-    once = {SDC: Claimant.OTHER}
-    assert scan.scan(san.root, lambda dev: once.pop(dev, Claimant.NOBODY)) == {}
+def test_a_claim_that_ends_during_the_scan_is_no_use(san: Machine) -> None:
+    once = {SDC: ExclusiveOwner.OTHER}
+    assert scan.scan(san.root, lambda dev: once.pop(dev, ExclusiveOwner.NOBODY)) == {}
 
 
-def test_a_partition_that_is_mounted_during_the_look_makes_no_use_of_its_disk(san: Machine) -> None:
-    answers = iter([Claimant.NOBODY, Claimant.NOBODY, Claimant.OTHER])
-    claims = {SDC: lambda: Claimant.OTHER, SDC1: lambda: next(answers)}
-    assert scan.scan(san.root, lambda dev: claims.get(dev, lambda: Claimant.NOBODY)()) == {}
+def test_a_partition_that_is_mounted_during_the_scan_makes_no_use_of_its_disk(san: Machine) -> None:
+    answers = iter([ExclusiveOwner.NOBODY, ExclusiveOwner.NOBODY, ExclusiveOwner.OTHER])
+    claims = {SDC: lambda: ExclusiveOwner.OTHER, SDC1: lambda: next(answers)}
+    assert scan.scan(san.root, lambda dev: claims.get(dev, lambda: ExclusiveOwner.NOBODY)()) == {}
 
 
 def test_without_the_gate_nothing_is_claimed_or_live(san: Machine) -> None:
     for dev in (SDC, DevNum(8, 250), DevNum(4095, 1)):
-        assert gate_questions.claimant(san.root, dev) is Claimant.NOBODY
+        assert gate_questions.exclusive_owner(san.root, dev) is ExclusiveOwner.NOBODY
         assert not gate_questions.is_live(san.root, dev)
 
 
 @pytest.mark.parametrize("enabled", [0, 1])
 def test_an_export_is_a_use_while_it_is_enabled(san: Machine, monkeypatch: pytest.MonkeyPatch, enabled: int) -> None:
     nodes = {b"/dev/sdd": [SDD], b"/dev/disk/by-id/a b": [DevNum(8, 0)]}
-    monkeypatch.setattr(mounts, "node", lambda _root, path: nodes.get(path, []))
+    monkeypatch.setattr(mounts, "device_at", lambda _root, path: nodes.get(path, []))
     files = {
         "target/core/iblock_0/one/info": f"{STATUS}iBlock device: sdc\n        Major: 8 Minor: 32  CLAIMED: IBLOCK",
         "target/core/fileio_1/two/info": f"{STATUS}TCM FILEIO ID: 0        File: /dev/sdd  Size: 0  Mode: O_DSYNC",
@@ -86,9 +86,9 @@ def test_an_export_keeps_its_device_wherever_its_path_leads_later(
     san.write(f"{place}/enable", "1\n")
     opened = {SDC}
     exported = ExportedDevices(san.root, opened.__contains__)
-    monkeypatch.setattr(mounts, "node", lambda *_: [SDC])
+    monkeypatch.setattr(mounts, "device_at", lambda *_: [SDC])
     assert list(exported.find()) == [SDC]
-    monkeypatch.setattr(mounts, "node", lambda *_: path_leads_to)
+    monkeypatch.setattr(mounts, "device_at", lambda *_: path_leads_to)
     assert list(exported.find()) == [SDC]
     san.write(f"{place}/enable", "1" * (1 << 17))
     assert list(exported.find()) == [SDC], "a list that cannot be read ends no use"
@@ -107,15 +107,15 @@ def test_an_export_is_read_again_without_the_others(san: Machine, monkeypatch: p
         for file, text in {"info": info, "device_path": dev, "enable": enabled}.items():
             san.write(f"sys/kernel/config/{place}/{file}", f"{text}\n")
 
-    monkeypatch.setattr(mounts, "node", lambda _root, path: [DevNum.parse(path.decode())])
+    monkeypatch.setattr(mounts, "device_at", lambda _root, path: [DevNum.parse(path.decode())])
     export("one", SDC)
     exported = ExportedDevices(san.root, lambda _: True)
     used = scan.scan(san.root, exported=exported)[SDC]
     with monkeypatch.context() as patch:
         patch.setattr(exported, "find", pytest.fail)
-        assert list(scan.read_again(used)) == [used]
+        assert list(scan.recheck(used)) == [used]
     export("one", SDC, enabled=0)
     export("two", SDC)
-    assert ["two" in each.export for each in scan.read_again(used)] == [True], "another export has the device now"
+    assert ["two" in each.export for each in scan.recheck(used)] == [True], "another export has the device now"
     export("two", SDD)
-    assert list(scan.read_again(used)) == [scan.Usage()]
+    assert list(scan.recheck(used)) == [scan.Usage()]

@@ -139,7 +139,7 @@ def test_a_hidden_mount_below_another_is_not_taken_for_the_one_that_is_seen(san:
     assert set(found.reasons) == {DevNum(8, 0), DevNum(8, 1)}
 
 
-def test_a_system_path_without_any_device_is_passed_over_or_told(san: Machine) -> None:
+def test_a_system_path_without_any_device_is_passed_over_or_reported(san: Machine) -> None:
     san.mountinfo(line(20, "0:9", "/", "9p", "host") + line(21, "0:8", "/boot", "autofs", "systemd-1"))
     found = system_devices(san.ids(), device_of=fake({b"/": "0:9", b"/boot": "0:8"}))
     assert found.reasons == {} and found.unresolved == ("holds /boot: no block device found for autofs",)
@@ -167,8 +167,8 @@ def test_mounts_of_every_namespace_are_uses(san: Machine) -> None:
     process(san, 2, "2", "")  # just ending
     process(san, 3, "2", line(20, "8:33", "/in/container", "xfs", "/dev/sdc1"))
     found = scan.scan(san.root)
-    assert found[DevNum(8, 1)].sentence() == "mounted at /srv"
-    assert found[DevNum(8, 33)].sentence() == "mounted at /in/container" and found[DevNum(8, 33)].fstypes == {"xfs"}
+    assert found[DevNum(8, 1)].describe() == "mounted at /srv"
+    assert found[DevNum(8, 33)].describe() == "mounted at /in/container" and found[DevNum(8, 33)].fstypes == {"xfs"}
     assert DevNum(8, 2) not in found
 
 
@@ -177,7 +177,7 @@ def test_holders_and_swap_are_uses(san: Machine, monkeypatch: pytest.MonkeyPatch
     san.dm(0, "vg-x", lv_uuid("x"), "sdc1")
     san.write("proc/swaps", "Filename\n/dev/sdd1 partition 1 0 -2\n")
     found = scan.scan(san.root)
-    assert found[DevNum(8, 33)].sentence() == "held by dm-0" and found[DevNum(8, 49)].sentence() == "active swap"
+    assert found[DevNum(8, 33)].describe() == "held by dm-0" and found[DevNum(8, 49)].describe() == "active swap"
 
 
 def test_an_open_for_writing_is_a_use_and_one_for_reading_is_not(san: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,7 +190,7 @@ def test_an_open_for_writing_is_a_use_and_one_for_reading_is_not(san: Machine, m
     (one / "fd/9").symlink_to("socket:[1]")
     san.write(one / "fdinfo/9", "flags:\t02\n")
     found = scan.scan(san.root)
-    assert found[DevNum(8, 0)].sentence() == "open for writing by d\\x1bd (pid 7)"
+    assert found[DevNum(8, 0)].describe() == "open for writing by d\\x1bd (pid 7)"
     assert DevNum(8, 32) not in found, "read-only"
     assert DevNum(8, 48) not in found, "on a filesystem that would ask its server"
 
@@ -209,14 +209,14 @@ def test_a_finding_is_read_again_from_its_own_descriptor(
 
     reopen("sda")
     used = scan.scan(san.root)[DevNum(8, 0)]
-    assert list(scan.read_again(used)) == [used]
+    assert list(scan.recheck(used)) == [used]
     {
         "closed": (one / "fdinfo/3").unlink,
         "only reads": lambda: reopen("sda", flags="00"),
         "another disk": lambda: reopen("sdc"),
         "another mount": lambda: reopen("sda", mount=31),
     }[change]()
-    assert list(scan.read_again(used)) == [scan.Usage()]
+    assert list(scan.recheck(used)) == [scan.Usage()]
 
 
 def test_a_mount_whose_id_went_to_another_mount_is_not_found_again(san: Machine) -> None:
@@ -224,9 +224,9 @@ def test_a_mount_whose_id_went_to_another_mount_is_not_found_again(san: Machine)
         san, 1, "1", line(120, "8:2", "/", "ext4", "/dev/sda2") + line(20, "8:1", "/srv", "ext4", "/dev/sda1")
     )
     used = scan.scan(san.root)[DevNum(8, 1)]
-    assert [each.sentence() for each in scan.read_again(used)] == ["mounted at /srv"]
+    assert [each.describe() for each in scan.recheck(used)] == ["mounted at /srv"]
     san.write(one / "mountinfo", line(20, "0:40", "/srv", "tmpfs", "none"))
-    assert list(scan.read_again(used)) == [scan.Usage()]
+    assert list(scan.recheck(used)) == [scan.Usage()]
 
 
 @pytest.mark.parametrize("good_calls", range(4))
@@ -250,14 +250,14 @@ def test_a_shortage_of_descriptors_hides_no_writer(
 
     monkeypatch.setattr(os, "open", short_once(os.open))
     monkeypatch.setattr(os, "listdir", short_once(os.listdir))
-    assert scan.scan(san.root)[DevNum(8, 0)].sentence() == "open for writing by dd (pid 7)"
+    assert scan.scan(san.root)[DevNum(8, 0)].describe() == "open for writing by dd (pid 7)"
     assert not fails
 
 
 def test_this_machines_own_uses_are_found() -> None:
     found = scan.scan()
     dev = nodes.filesystem_of(Path("/").stat())
-    assert not dev.major or "mounted at" in found[dev].sentence()
+    assert not dev.major or "mounted at" in found[dev].describe()
 
 
 @pytest.mark.parametrize(
@@ -292,7 +292,7 @@ def test_the_partition_digest_follows_the_table_and_nothing_else() -> None:
 
 
 def test_cache_calls_on_a_device_that_is_not_there_raise_only_oserror() -> None:
-    for call in (caches.drop_caches, caches.reread_partitions, caches.partition_table):
+    for call in (caches.drop_caches, caches.reread_partitions, caches.read_table_digest):
         with pytest.raises(OSError):
             call(DiskAccess(), ABSENT)
 
@@ -308,10 +308,10 @@ def test_a_task_that_is_gone_and_our_own_task_are_resolved_without_an_exception(
 def test_only_a_regular_file_of_a_task_is_read(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"abc")
     os.mkfifo(tmp_path / "pipe")
-    assert sources.content(os.getpid(), bytes(tmp_path / "file"), 2) == b"ab"
+    assert sources.read_file(os.getpid(), bytes(tmp_path / "file"), 2) == b"ab"
     with pytest.raises(OSError, match="not a regular file"):
-        sources.content(os.getpid(), bytes(tmp_path / "pipe"), 2)
+        sources.read_file(os.getpid(), bytes(tmp_path / "pipe"), 2)
 
 
-def test_all_system_paths_are_looked_at() -> None:
+def test_all_system_paths_are_checked() -> None:
     assert set(system.SYSTEM_PATHS) >= {"/", "/usr", "/etc", "/boot", "/var"}

@@ -14,7 +14,7 @@ from lab_waiting import HANG_S, LONG_S
 
 from enforcer.stores.etcd.connection import client as client_module
 from enforcer.stores.etcd.connection.api import Etcd, delete
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, in_order_of
+from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, member_order
 from enforcer.stores.http.http1 import Endpoint
 from enforcer.util.errors import StoreFull, StoreUnavailable
 from tools.lab.servers.ports import free_ports
@@ -100,7 +100,7 @@ def test_the_next_member_gets_the_request_and_all_that_follow_even_a_write(answe
         (FULL, "its database is full", "etcdctl alarm disarm"),
     ],
 )
-def test_if_no_member_can_serve_that_is_told_at_once_with_what_to_do(answer: bytes, why: str, remedy: str) -> None:
+def test_if_no_member_can_serve_that_is_reported_at_once_with_what_to_do(answer: bytes, why: str, remedy: str) -> None:
     async def talk(client: EtcdClient) -> None:
         begun = time.monotonic()
         with pytest.raises(StoreUnavailable, match=why) as caught:
@@ -111,16 +111,16 @@ def test_if_no_member_can_serve_that_is_told_at_once_with_what_to_do(answer: byt
     speak(talk, answer, answer)
 
 
-def test_a_full_database_is_told_although_another_member_is_down() -> None:
+def test_a_full_database_is_reported_although_another_member_is_down() -> None:
     async def talk(client: EtcdClient) -> None:
-        client.change([f"http://{client.endpoints[0]}", f"http://127.0.0.1:{free_ports(1)[0]}"])
+        client.reconfigure([f"http://{client.endpoints[0]}", f"http://127.0.0.1:{free_ports(1)[0]}"])
         with pytest.raises(StoreFull):
             await client.call("/kv/txn", {}, budget_s=LONG_S, retry=False)
 
     speak(talk, FULL)
 
 
-def test_one_that_hangs_up_without_a_word_may_speak_grpc_alone() -> None:
+def test_one_that_hangs_up_without_a_reply_may_speak_grpc_alone() -> None:
     """What it says first can get lost when it hangs up."""
 
     async def talk(client: EtcdClient) -> None:
@@ -157,14 +157,14 @@ def test_a_transaction_that_is_too_large_names_the_number_and_the_setting() -> N
 
 def test_nodes_spread_over_the_members_and_over_the_next_ones_too() -> None:
     members = [Endpoint(f"etcd-{number}", 2379, False) for number in range(3)]
-    orders = Counter(in_order_of(f"node-{number:04}", members) for number in range(1200))
+    orders = Counter(member_order(f"node-{number:04}", members) for number in range(1200))
     assert len(orders) == 6 and all(150 < count < 250 for count in orders.values()), orders
     assert all(sorted(order) == members for order in orders)
-    assert in_order_of("", members) == tuple(members)
+    assert member_order("", members) == tuple(members)
 
 
-def test_a_node_goes_back_to_its_member_after_a_while_and_not_with_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_module, "HOME_S", 0.0)
+def test_a_node_returns_to_its_member_after_a_while_and_not_with_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_module, "RETRY_FIRST_MEMBER_S", 0.0)
 
     async def talk(client: EtcdClient) -> None:
         await client.call("/kv/txn", {}, budget_s=HANG_S)
@@ -179,9 +179,9 @@ def test_a_node_goes_back_to_its_member_after_a_while_and_not_with_a_write(monke
     speak(talk, *members)
 
 
-def test_a_member_that_still_hangs_holds_up_only_who_tries_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_still_hangs_holds_up_only_the_call_that_tries_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """A write that was sent to it would count as lost."""
-    monkeypatch.setattr(client_module, "HOME_S", 0.0)
+    monkeypatch.setattr(client_module, "RETRY_FIRST_MEMBER_S", 0.0)
     asked, goes_on = asyncio.Event(), asyncio.Event()
 
     class Hanging(Member):
@@ -191,7 +191,7 @@ def test_a_member_that_still_hangs_holds_up_only_who_tries_it(monkeypatch: pytes
             await super().serve(reader, writer)
 
     async def talk(client: EtcdClient) -> None:
-        client._at = 1  # it was left before
+        client._current = 1  # it was left before
         reading = asyncio.create_task(client.call("/kv/txn", {}, budget_s=LONG_S))
         await asked.wait()
         await write_twice(client)

@@ -149,7 +149,7 @@ def test_a_member_is_asked_for_its_status_with_the_token_of_the_call() -> None:
 
 
 @pytest.mark.parametrize("refusal", REFUSALS)
-def test_a_member_that_refuses_its_status_tells_by_its_health_that_it_has_no_leader(refusal: str) -> None:
+def test_a_member_that_refuses_its_status_shows_by_its_health_that_it_has_no_leader(refusal: str) -> None:
     assert "no quorum" in why_it_is_silent(Guarded(NO_LEADER, refusal))
 
 

@@ -14,11 +14,11 @@ import pytest
 
 from enforcer.stores.etcd.connection.api import Etcd
 from enforcer.stores.etcd.connection.client import Json
-from enforcer.stores.etcd.record_copy import RecordCopy
-from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import StoreUnavailable
 
-LAYOUT = Layout("san")
+LAYOUT = KeyLayout("san")
 
 
 def pairs(*names: str) -> list[Json]:
@@ -53,4 +53,4 @@ class Says:
 )
 def test_pages_that_do_not_fit_together_are_no_answer(page: Json) -> None:
     with pytest.raises(StoreUnavailable, match="its pages do not fit together"):
-        asyncio.run(RecordCopy(Etcd(Says(page)), LAYOUT).read(budget_s=1))
+        asyncio.run(RecordCache(Etcd(Says(page)), LAYOUT).read(budget_s=1))

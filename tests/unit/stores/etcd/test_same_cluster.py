@@ -18,7 +18,7 @@ from lab_waiting import LONG_S
 
 from enforcer.linux.files import file_lock
 from enforcer.stores.etcd import same_cluster
-from enforcer.stores.etcd.same_cluster import FILE, LOCK, SameCluster
+from enforcer.stores.etcd.same_cluster import FILE, LOCK, VerifyingClient
 from enforcer.util.errors import StoreUnavailable
 
 
@@ -42,7 +42,7 @@ def ask(place: Path, answer: Mapping[str, Any], cluster: str = "san", path: str 
     """A process that begins, asks once and ends."""
 
     async def scenario() -> object:
-        same = SameCluster(Answers(answer), place, cluster)
+        same = VerifyingClient(Answers(answer), place, cluster)
         try:
             return await same.call(path, {}, budget_s=LONG_S)
         finally:
@@ -74,7 +74,7 @@ def at(revision: int) -> dict[str, Any]:
     return {"header": {"cluster_id": "17", "revision": str(revision)}}
 
 
-def test_an_etcd_that_was_set_back_is_believed_no_more_not_even_when_it_has_caught_up(tmp_path: Path) -> None:
+def test_an_etcd_that_was_set_back_is_trusted_no_more_not_even_when_it_has_caught_up(tmp_path: Path) -> None:
     """Restored from a copy: what it knows of leases is old, whatever its revision is later."""
     for revision in (7, 9, 9):
         ask(tmp_path, at(revision))
@@ -100,17 +100,17 @@ def test_a_full_disk_takes_nothing_from_a_node_that_knows_its_cluster(
 ) -> None:
     """The keeper starts anew, say: the session must be renewed all the same."""
     ask(tmp_path, at(7))
-    monkeypatch.setattr(SameCluster, "_save", full)
+    monkeypatch.setattr(VerifyingClient, "_save", full)
     assert believed(tmp_path, at(7)) and believed(tmp_path, at(9))
 
 
-def test_what_was_set_back_is_not_believed_later_either_if_that_cannot_be_written_down(
+def test_what_was_set_back_is_not_trusted_later_either_if_that_cannot_be_written_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask(tmp_path, at(9))
-    monkeypatch.setattr(SameCluster, "_save", full)
+    monkeypatch.setattr(VerifyingClient, "_save", full)
     answers = Answers(at(8))
-    same = SameCluster(answers, tmp_path, "san")
+    same = VerifyingClient(answers, tmp_path, "san")
 
     async def scenario() -> None:
         for revision in (8, 20, 21):
@@ -158,12 +158,12 @@ def test_the_keeper_goes_on_while_a_stopped_daemon_holds_the_lock_and_writes_lat
 ) -> None:
     monkeypatch.setattr(same_cluster, "LOCK_S", 0.0)
     answers = Answers(KEEPALIVE)
-    keeper = SameCluster(answers, tmp_path, "san")
+    keeper = VerifyingClient(answers, tmp_path, "san")
 
     def renew() -> object:
         return asyncio.run(keeper.call("/lease/keepalive", {}, budget_s=LONG_S))
 
-    with file_lock.held(tmp_path / LOCK, 0):
+    with file_lock.locked(tmp_path / LOCK, 0):
         assert renew() == renew() == KEEPALIVE
         answers.answer = {"header": {"cluster_id": "18"}}
         with pytest.raises(StoreUnavailable, match="another etcd cluster"):
@@ -182,7 +182,7 @@ def test_the_keeper_goes_on_while_its_disk_hangs_and_starts_one_write_only(
     monkeypatch.setattr(os, "fsync", lambda _: synced.append(disk.wait(LONG_S)))
 
     async def scenario() -> None:
-        keeper = SameCluster(Answers(KEEPALIVE), tmp_path, "san")
+        keeper = VerifyingClient(Answers(KEEPALIVE), tmp_path, "san")
         for _ in range(3):
             assert await keeper.call("/lease/keepalive", {}, budget_s=LONG_S) == KEEPALIVE
         disk.set()
@@ -191,12 +191,12 @@ def test_the_keeper_goes_on_while_its_disk_hangs_and_starts_one_write_only(
     assert synced == [True, True], "one file and its directory"
 
 
-def test_the_daemon_believes_no_cluster_that_it_cannot_write_down(
+def test_the_daemon_trusts_no_cluster_that_it_cannot_write_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(same_cluster, "LOCK_S", 0.0)
-    daemon = SameCluster(Answers(TXN), tmp_path, "san", grants=True)
-    with file_lock.held(tmp_path / LOCK, 0), pytest.raises(StoreUnavailable, match="holds the lock") as refused:
+    daemon = VerifyingClient(Answers(TXN), tmp_path, "san", grants=True)
+    with file_lock.locked(tmp_path / LOCK, 0), pytest.raises(StoreUnavailable, match="holds the lock") as refused:
         asyncio.run(daemon.call("/kv/txn", {}, budget_s=LONG_S))
     assert refused.value.hint.startswith("try again")
     assert asyncio.run(daemon.call("/kv/txn", {}, budget_s=LONG_S)) == TXN
@@ -207,7 +207,7 @@ def test_first_calls_at_the_same_time_share_one_write(tmp_path: Path, monkeypatc
     monkeypatch.setattr(os, "fsync", synced.append)
 
     async def scenario() -> None:
-        daemon = SameCluster(Answers(TXN), tmp_path, "san", grants=True)
+        daemon = VerifyingClient(Answers(TXN), tmp_path, "san", grants=True)
         await asyncio.gather(*(daemon.call("/kv/txn", {}, budget_s=LONG_S) for _ in range(6)))
 
     asyncio.run(scenario())
@@ -215,6 +215,6 @@ def test_first_calls_at_the_same_time_share_one_write(tmp_path: Path, monkeypatc
 
 
 def test_a_failed_write_is_raised_or_logged_but_not_both(tmp_path: Path, monkeypatch, caplog) -> None:
-    monkeypatch.setattr(same_cluster, "PATIENCE_S", LONG_S)
-    monkeypatch.setattr(SameCluster, "_save", full)
+    monkeypatch.setattr(same_cluster, "SAVE_WAIT_S", LONG_S)
+    monkeypatch.setattr(VerifyingClient, "_save", full)
     assert not believed(tmp_path, at(7)) and not caplog.records

@@ -19,7 +19,7 @@ from lab_script import ME, OTHER, Json, Script, grant, lease, must_not_know, scr
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 from enforcer.stores.external import peer as external_peer
 from enforcer.stores.external import protocol
 from enforcer.stores.external.store import ExternalStore
@@ -160,7 +160,7 @@ def test_a_line_that_is_none_ends_the_connection_and_the_next_ask_makes_another(
     play(tmp_path, says, scenario)
 
 
-def test_all_who_wait_on_a_line_that_breaks_are_told_at_once(tmp_path: Path) -> None:
+def test_all_callers_that_wait_on_a_line_that_breaks_are_notified_at_once(tmp_path: Path) -> None:
     def says(request: Json) -> Json | bytes | None:
         last = [claim["resource"] for claim in request.get("claims", ())] == ["lun-9"]
         return b"oops\n" if last else None
@@ -177,7 +177,7 @@ def test_what_a_peer_says_to_people_is_escaped_and_short(tmp_path: Path) -> None
 
     async def scenario(node: Node, script: Script) -> None:
         answer = await node.take("a")
-        assert isinstance(answer, Denied) and answer.standing is Standing.UNKNOWN
+        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN
         assert "cannot tell: no quorum\\x1b[31m\\x0a" in answer.reason
         assert answer.reason.isprintable() and len(answer.reason) < 500
         assert answer.remedy == "call\\u202e me"
@@ -185,12 +185,12 @@ def test_what_a_peer_says_to_people_is_escaped_and_short(tmp_path: Path) -> None
     play(tmp_path, to_authorise(said), scenario)
 
 
-def test_who_is_in_the_way_is_named_with_what_to_type(tmp_path: Path) -> None:
+def test_the_blocker_is_named_with_what_to_type(tmp_path: Path) -> None:
     stranded = lease("a/p1", 3, holder=OTHER, liveness="stranded")
 
     async def scenario(node: Node, script: Script) -> None:
         answer = await node.take("a")
-        assert isinstance(answer, Denied) and answer.standing is Standing.ELSEWHERE
+        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE
         assert answer.remedy == "enforcer fence confirm node-2 --boot-id boot-of-node-2"
 
     play(tmp_path, to_authorise({"answer": "blocked", "leases": [stranded]}), scenario)
@@ -232,7 +232,7 @@ def test_a_peer_is_asked_to_prepare_only_if_it_wants_to_and_its_no_is_a_no(tmp_p
 
 
 def test_a_peer_that_owes_too_much_is_asked_no_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(external_peer, "MOST_OWED", 5)
+    monkeypatch.setattr(external_peer, "MAX_OWED", 5)
     monkeypatch.setattr(external_peer, "HUNG_S", HANG_S)
 
     async def scenario(node: Node, script: Script) -> None:
@@ -321,10 +321,16 @@ JSON = st.recursive(
 @pytest.mark.thorough
 @given(st.dictionaries(st.sampled_from([*grant("a"), *STATE, "reason", "remedy"]), JSON))
 def test_readers_raise_nonsense_and_nothing_else(body: Json) -> None:
-    for read in (protocol.read_grant, protocol.read_state, protocol.read_leases, protocol.read_why, protocol.answer):
+    for read in (
+        protocol.read_grant,
+        protocol.read_state,
+        protocol.read_leases,
+        protocol.read_reason,
+        protocol.answer_kind,
+    ):
         try:
             read(body)
-        except protocol.Nonsense as error:
+        except protocol.ProtocolViolation as error:
             assert str(error).isprintable()
 
 

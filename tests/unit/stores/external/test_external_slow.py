@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from lab_waiting import HANG_S, pass_s, until
 
-from enforcer.stores.external.peer import HUNG_S, Peer
+from enforcer.stores.external.peer import HUNG_S, ExternalPeer
 from enforcer.util.errors import StoreUnavailable
 
 COMPUTES = """
@@ -27,7 +27,7 @@ while True: pass
 def test_a_program_that_computes_gets_six_times_as_long(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         pass_s(0)
-        peer = Peer({}, command=[sys.executable, "-IS", "-c", COMPUTES, str(tmp_path / "asked")])
+        peer = ExternalPeer({}, command=[sys.executable, "-IS", "-c", COMPUTES, str(tmp_path / "asked")])
         owed = asyncio.ensure_future(peer.call("leases", {}, budget_s=HANG_S))
         try:
             await until(lambda: (tmp_path / "asked").exists() or owed.done())

@@ -11,12 +11,12 @@ from lab_script import ME, OTHER, Json, scripted
 from lab_states import entries
 
 from enforcer.model.disks.disk_facts import STATE
-from enforcer.model.node_state import Guard
+from enforcer.model.node_state import GuardLevel
 from enforcer.stores.external import store as external_store
 from enforcer.stores.external.protocol import LINE_BYTES
 from enforcer.util.errors import StoreUnavailable
 
-MINE = entries(ME.boot_id, a=Guard.ENFORCE)
+MINE = entries(ME.boot_id, a=GuardLevel.ENFORCE)
 PLAIN = {entry for entry in MINE if not entry.startswith(STATE)}
 
 
@@ -76,9 +76,9 @@ def test_a_state_leaves_a_crowded_answer_and_returns(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_look_during_a_publish_does_not_bring_back_what_was_published_before(tmp_path: Path) -> None:
+def test_a_read_during_a_publish_does_not_bring_back_what_was_published_before(tmp_path: Path) -> None:
     program = Program()
-    newer = entries(ME.boot_id, a=Guard.AUDIT, b=Guard.AUDIT)
+    newer = entries(ME.boot_id, a=GuardLevel.AUDIT, b=GuardLevel.AUDIT)
 
     async def scenario() -> None:
         async with scripted(tmp_path, program.says) as (node, script):
@@ -96,7 +96,7 @@ def test_a_look_during_a_publish_does_not_bring_back_what_was_published_before(t
     asyncio.run(scenario())
 
 
-def test_a_fenced_node_can_look_although_it_cannot_take_its_state_back(tmp_path: Path) -> None:
+def test_a_fenced_node_can_read_although_it_cannot_take_its_state_back(tmp_path: Path) -> None:
     program = Program()
 
     async def scenario() -> None:

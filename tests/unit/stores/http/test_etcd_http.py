@@ -111,7 +111,7 @@ def test_a_malformed_answer_is_no_answer(answer: bytes) -> None:
         (b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.", "to an HTTPS server"),
     ],
 )
-def test_a_permanent_error_is_told_at_once_in_the_servers_words(answer: bytes, said: str) -> None:
+def test_a_permanent_error_is_reported_at_once_with_the_servers_message(answer: bytes, said: str) -> None:
     async def speak(client: EtcdClient) -> object:
         begun = time.monotonic()
         with pytest.raises(EtcdRefused) as refused:

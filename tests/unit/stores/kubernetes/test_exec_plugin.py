@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from lab_kubelet import V1, Plugin
 from lab_waiting import until, wait_for
 
-from enforcer.settings import Store
+from enforcer.settings import StoreSettings
 from enforcer.stores.kubernetes.connection import credentials, exec_plugin
 from enforcer.stores.kubernetes.connection.credentials import Credentials
 from enforcer.util.errors import StoreUnavailable
@@ -37,7 +37,7 @@ def now(monkeypatch) -> list[float]:
 
 def kept(plugin: Plugin) -> Credentials:
     trustme.CA().cert_pem.write_to_path(ca := plugin.place / "ca.pem")
-    return Credentials(Store(ca=str(ca), exec_file=str(plugin.file)))
+    return Credentials(StoreSettings(ca=str(ca), exec_file=str(plugin.file)))
 
 
 def failure(plugin: Plugin) -> str:
@@ -76,7 +76,7 @@ def test_nothing_is_run_that_others_can_change(plugin: Plugin, name: str) -> Non
 
 
 def test_a_plugin_that_hangs_is_killed_at_its_limit(plugin: Plugin, monkeypatch) -> None:
-    monkeypatch.setattr(exec_plugin, "WITHIN_S", 0.05)
+    monkeypatch.setattr(exec_plugin, "TIMEOUT_S", 0.05)
     plugin.hangs()
     assert "did not end within" in failure(plugin)
     assert not any(Path(f"/proc/{pid}").exists() for pid in plugin.runs())
@@ -117,11 +117,11 @@ def test_the_pauses_grow_too_while_the_server_refuses_each_new_token(plugin: Plu
         for second in range(8):
             now[0] = 1000.0 + second
             plugin.prints(token=f"token-{second}")
-            await keeper.replaced(await keeper.current())
+            await keeper.refresh_after_refusal(await keeper.current())
         assert len(plugin.runs()) == 4
-        keeper.accepted(used := await keeper.current())
+        keeper.mark_accepted(used := await keeper.current())
         plugin.prints(token="next")
-        assert await keeper.replaced(used)
+        assert await keeper.refresh_after_refusal(used)
 
     asyncio.run(scenario())
 
@@ -139,7 +139,7 @@ def test_a_credential_that_looks_expired_at_once_is_tried_and_fetched_again_soon
 
 def test_a_token_file_is_read_again_after_a_minute_and_may_be_away_for_a_while(tmp_path: Path, now, caplog) -> None:
     async def scenario() -> None:
-        keeper = Credentials(Store(token_file=str(file)))
+        keeper = Credentials(StoreSettings(token_file=str(file)))
         assert (await keeper.current()).token == "first"
         file.unlink()
         os.mkfifo(file)
@@ -170,15 +170,15 @@ STATUS = ["token", "clientCertificateData", "clientKeyData", "expirationTimestam
 def test_any_status_is_read_or_explained(status: dict) -> None:
     output = json.dumps({"apiVersion": V1, "status": {"token": "t", **status}}).encode()
     with contextlib.suppress(exec_plugin.PluginFailed):
-        printed = exec_plugin.Plugin.parse({"apiVersion": V1, "command": "/p"}).read(output)
+        printed = exec_plugin.ExecPlugin.parse({"apiVersion": V1, "command": "/p"}).read(output)
         assert printed.token.isascii() and printed.token.isprintable() and (printed.token or printed.pem)
 
 
 @given(st.sampled_from(["apiVersion", "command", "args", "env", "interactiveMode", "cluster"]), VALUES)
 def test_any_plugin_is_explained_or_read_back_as_it_was_written(key: str, value: object) -> None:
     try:
-        plugin = exec_plugin.Plugin.parse({"apiVersion": V1, "command": "/p", key: value})
+        plugin = exec_plugin.ExecPlugin.parse({"apiVersion": V1, "command": "/p", key: value})
     except ValueError as error:
         assert str(error).startswith("has ")
     else:
-        assert exec_plugin.Plugin.parse(json.loads(plugin.as_json())).as_json() == plugin.as_json()
+        assert exec_plugin.ExecPlugin.parse(json.loads(plugin.as_json())).as_json() == plugin.as_json()

@@ -15,9 +15,9 @@ from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Holder, Lease
 from enforcer.stores.kubernetes import cleans
-from enforcer.stores.kubernetes.objects import Stored, name_of
+from enforcer.stores.kubernetes.objects import StoredObject, name_of
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, NodeSession, StoreState, write_lease
-from enforcer.stores.kubernetes.workloads.volume_paths import keys_of, named_by
+from enforcer.stores.kubernetes.workloads.volume_paths import keys_of, parse_paths
 from enforcer.util.errors import StoreUnavailable
 
 UID = "0c5e7f3a-9d41-4b6e-8a21-5f0d3c7b9e12"
@@ -47,7 +47,7 @@ PLUGINS = "/data/kubelet/plugins/kubernetes.io"
     ],
 )
 def test_a_path_of_the_kubelet_names_its_volume_and_no_other(path, spec):
-    named = named_by(["mount", "/dev/sdb", path])
+    named = parse_paths(["mount", "/dev/sdb", path])
     assert named.keys & keys_of("pv", spec)
     assert named.pods == ({UID} if UID in path else set())
     for other in ("dev", "mount", "plugins", "publish", "staging", "csi"):
@@ -56,7 +56,7 @@ def test_a_path_of_the_kubelet_names_its_volume_and_no_other(path, spec):
 
 @given(st.lists(st.sampled_from([PLUGINS, "/csi", "/iscsi", "/fc", "/volumeDevices", f"/{UID}", "/"]) | st.text()))
 def test_any_path_names_one_volume_at_most(pieces):
-    assert len(named_by(["".join(pieces)]).keys) <= 1
+    assert len(parse_paths(["".join(pieces)]).keys) <= 1
 
 
 @given(st.text(), st.text())
@@ -67,7 +67,7 @@ def test_each_text_has_a_name_of_its_own_that_kubernetes_takes(one, other):
 
 
 def stored(spec):
-    return Stored("Kind", "wwn-a", 1, {"name": "wwn-a"}, spec)
+    return StoredObject("Kind", "wwn-a", 1, {"name": "wwn-a"}, spec)
 
 
 HOLDERS = st.builds(Holder, st.text(), st.text(), st.text())
@@ -103,9 +103,9 @@ def test_any_spec_is_read_or_refused(odd):
 RECORD = CleanRelease(ResourceId("wwn-a", ("p1",)), "n", "then", "ext4 1 2 3", ((2048, 8),))
 
 
-@given(JSON, st.dictionaries(st.sampled_from([*RECORD.written(), "base"]), JSON | st.text(), max_size=2))
+@given(JSON, st.dictionaries(st.sampled_from([*RECORD.as_json(), "base"]), JSON | st.text(), max_size=2))
 def test_a_damaged_record_of_a_clean_release_hides_no_other(odd, changed):
-    entry = cleans.written(RECORD, 0)
+    entry = cleans.make_entry(RECORD, 0)
     assert cleans.read({"clean": odd}) == []
     assert cleans.read({"clean": [odd, entry | changed, entry]}, 0)[-1] == RECORD
 

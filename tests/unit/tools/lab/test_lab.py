@@ -130,7 +130,7 @@ LOG = """\
 """
 
 
-def test_log_tells_nodes_apart_however_it_is_cut() -> None:
+def test_log_distinguishes_nodes_however_it_is_cut() -> None:
     whole = LogReader()
     whole.feed(LOG)
     seen = [(request.node, request.kind, request.offset, request.count) for request in whole.requests]
@@ -203,7 +203,7 @@ def test_relay_passes_half_closes_on(tmp_path: Path) -> None:
     assert relay.wait(LONG_S) == 0
 
 
-def test_whoever_waits_hears_that_the_channel_is_gone(tmp_path: Path) -> None:
+def test_every_waiter_learns_that_the_channel_is_gone(tmp_path: Path) -> None:
     path = tmp_path / "agent"
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(str(path))

@@ -23,7 +23,7 @@ def read(text):
 
 
 @given(st.integers(0, 2**32 - 1), st.integers(1, 2**16 - 1))
-def test_each_kind_of_command_tells_the_same_place(lba, sectors):
+def test_each_kind_of_command_gives_the_same_place(lba, sectors):
     same_10 = bytes([0x41, 0]) + lba.to_bytes(4) + b"\0" + sectors.to_bytes(2) + bytes(7)
     same_16 = bytes([0x93, 0]) + lba.to_bytes(8) + sectors.to_bytes(4) + bytes(2)
     text = line("scsi_write", f"{WHO} lba={lba} nents=1 bytes={sectors * 512} way=1")

@@ -224,7 +224,7 @@ def test_any_line_is_taken(seen: list[Line], log: list[Line]) -> None:
 
 
 @pytest.mark.thorough
-def test_the_program_reads_files_and_tells_by_its_exit_status(tmp_path: Path) -> None:
+def test_the_program_reads_files_and_reports_by_its_exit_status(tmp_path: Path) -> None:
     def run(*arguments: object) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-I", str(program.__file__), *map(str, arguments)]
         return subprocess.run(command, capture_output=True, text=True)

@@ -43,7 +43,7 @@ def test_a_mount() -> None:
 @pytest.mark.parametrize(
     ("fstype", "needs"), [("ext4", True), ("tmpfs", False), ("fuse.sshfs", False), ("zfs", None), ("", None)]
 )
-def test_the_kernel_tells_which_types_need_a_device(fstype: str, needs: bool | None) -> None:
+def test_the_kernel_reports_which_types_need_a_device(fstype: str, needs: bool | None) -> None:
     assert made(165, b"", b"", fstype.encode())["needs_device"] is needs
 
 
@@ -52,7 +52,7 @@ def test_only_the_source_of_a_context_is_shown() -> None:
     assert "value" not in made(431, b"password", args=(3, 1))
 
 
-def test_a_restart_is_told_from_an_error_and_a_text_from_none() -> None:
+def test_a_restart_is_distinguished_from_an_error_and_a_text_from_none() -> None:
     assert made(165, ret=-512)["errno"] == "ERESTARTSYS"
     assert (made(429)["source"], made(429, unread=1)["source"]) == ("", None)
     assert made(429, args=(4, 0, (1 << 64) - 100))["to_dfd"] == -100

@@ -15,14 +15,14 @@ from enforcer.cli.commands.uses import as_json, as_text
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.mounts import parse
 from enforcer.umount import planner
-from enforcer.umount.plan import Resource, Stop
-from enforcer.umount.units import Stops
+from enforcer.umount.plan import ClusterResource, ResourceStop
+from enforcer.umount.units import UnitStops
 from enforcer.umount.users import nfs_clients
-from enforcer.umount.users.answer import Answer, find_uses
+from enforcer.umount.users.answer import UseReport, find_uses
 from enforcer.umount.users.namespaces import read_all
-from enforcer.umount.users.subject import Mounts, Subject
+from enforcer.umount.users.subject import NamespaceMounts, UseSubject
 
-MOUNTS = Mounts(read_all(Path("/proc"), ()))
+MOUNTS = NamespaceMounts(read_all(Path("/proc"), ()))
 (TOP,) = (mount for mount in parse(Path("/proc/self/mountinfo").read_bytes()) if mount.target == b"/proc")
 UNLOCK = "echo /proc >/proc/fs/nfsd/unlock_filesystem"
 
@@ -46,8 +46,8 @@ def client(root: Path, states: bytes, address: str = "192.0.2.2:871", name: byte
     write(root, "proc/fs/nfsd/clients/7/states", states)
 
 
-def uses(root: Path, dev: DevNum = TOP.dev) -> Answer:
-    return find_uses(Subject(frozenset({dev})), MOUNTS, (), root, ask_managers=False)
+def uses(root: Path, dev: DevNum = TOP.dev) -> UseReport:
+    return find_uses(UseSubject(frozenset({dev})), MOUNTS, (), root, ask_managers=False)
 
 
 def test_a_client_is_named_with_all_that_it_has_on_this_filesystem(tmp_path: Path) -> None:
@@ -106,8 +106,11 @@ def test_a_list_that_cannot_be_read_is_not_taken_for_an_empty_one(tmp_path: Path
     ],
 )
 def test_a_plan_knows_whether_it_stops_the_server(unit: str, agent: str, stops: bool) -> None:
-    units = Stops({}, str, reasons={unit: "needs it mounted"})
-    assert planner._stops_nfs_server(units, Stop(left=frozenset({Resource("r", agent, frozenset())}))) is stops
+    units = UnitStops({}, str, reasons={unit: "needs it mounted"})
+    assert (
+        planner._stops_nfs_server(units, ResourceStop(left=frozenset({ClusterResource("r", agent, frozenset())})))
+        is stops
+    )
 
 
 @given(st.binary(max_size=40), st.sampled_from([b"", b'", superblock: "08:01:2', b"\n", b'"\n- 0x']))

@@ -6,9 +6,9 @@ import threading
 import time
 
 from enforcer.umount.users import processes
-from enforcer.umount.users.processes import Scan, Wanted
+from enforcer.umount.users.processes import ProcessScanner, ScanTarget
 
-WANTED = Wanted(frozenset({b"7"}), frozenset({b"7"}), frozenset())
+WANTED = ScanTarget(frozenset({b"7"}), frozenset({b"7"}), frozenset())
 
 
 def make_process(proc, pid, files):
@@ -27,7 +27,7 @@ def before_each_read(monkeypatch, wait):
 def test_a_process_whose_many_files_outlast_the_limit_is_found(tmp_path, monkeypatch):
     make_process(tmp_path, 5, 150)
     before_each_read(monkeypatch, lambda _: time.sleep(0.01))
-    found = Scan(WANTED, tmp_path).look([5])
+    found = ProcessScanner(WANTED, tmp_path).scan([5])
     assert ([each.writing for each in found.using], found.late) == ([150], 0)
 
 
@@ -36,7 +36,7 @@ def test_a_process_whose_many_mappings_outlast_the_limit_is_found(tmp_path, monk
     (tmp_path / "5/maps").write_bytes(b"\n" * (150 << 14))
     read = os.read
     monkeypatch.setattr(os, "read", lambda *words: (time.sleep(0.01), read(*words))[1])
-    assert [each.pid for each in Scan(WANTED, tmp_path).look([5]).using] == [5]
+    assert [each.pid for each in ProcessScanner(WANTED, tmp_path).scan([5]).using] == [5]
 
 
 def test_a_single_process_that_hangs_once_gets_a_second_try(tmp_path, monkeypatch):
@@ -45,7 +45,7 @@ def test_a_single_process_that_hangs_once_gets_a_second_try(tmp_path, monkeypatc
     waits = [back.wait]
     before_each_read(monkeypatch, lambda _: waits and waits.pop()())
     try:
-        assert [each.pid for each in Scan(WANTED, tmp_path).look([5]).using] == [5]
+        assert [each.pid for each in ProcessScanner(WANTED, tmp_path).scan([5]).using] == [5]
     finally:
         back.set()
 
@@ -56,7 +56,7 @@ def test_a_process_that_hangs_is_late_and_hides_no_other(tmp_path, monkeypatch):
     back = threading.Event()
     before_each_read(monkeypatch, lambda path: path.endswith("/6/maps") and back.wait())
     try:
-        found = Scan(WANTED, tmp_path).look([5, 6])
+        found = ProcessScanner(WANTED, tmp_path).scan([5, 6])
     finally:
         back.set()
     assert ([each.pid for each in found.using], found.late) == ([5], 1)

@@ -9,16 +9,16 @@ import pytest
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts
-from enforcer.umount.users.kernel_uses import KernelUse, Kind
-from enforcer.umount.users.namespaces import Namespace
-from enforcer.umount.users.processes import Found, Process
-from enforcer.umount.users.subject import Mounts, Spread
-from enforcer.umount.users.unnamed import Unnamed
+from enforcer.umount.users.kernel_uses import KernelUse, KernelUseKind
+from enforcer.umount.users.namespaces import MountNamespace
+from enforcer.umount.users.processes import ProcessScanResult, ProcessUse
+from enforcer.umount.users.subject import ExpandedSubject, NamespaceMounts
+from enforcer.umount.users.unnamed import UnnamedUses
 from tools.rig.disks import LabDisks
 
 MAP = DevNum(253, 3)
-READER = Process(7, devices=1)
-SWAP = KernelUse(Kind.SWAP, "/dev/dm-3")
+READER = ProcessUse(7, devices=1)
+SWAP = KernelUse(KernelUseKind.SWAP, "/dev/dm-3")
 
 
 @pytest.fixture
@@ -41,12 +41,12 @@ def disks(tmp_path: Path) -> LabDisks:
     ],
 )
 def test_openers_that_nobody_is_known_for_are_counted(
-    disks: LabDisks, opens: int, mounted: object, processes: list[Process], kernel: list[KernelUse], unnamed: int
+    disks: LabDisks, opens: int, mounted: object, processes: list[ProcessUse], kernel: list[KernelUse], unnamed: int
 ) -> None:
     disks.mapper.opens[MAP] = opens
     table = mounts.parse(f"30 1 {mounted or '8:1'} / /srv rw - ext4 /dev/x rw\n".encode())
-    look = Unnamed(Mounts((Namespace("mnt:[1]", 1, table),)), disks)
-    said = list(look.uses(Spread(frozenset(), frozenset({MAP})), Found(processes), kernel))
+    look = UnnamedUses(NamespaceMounts((MountNamespace("mnt:[1]", 1, table),)), disks)
+    said = list(look.uses(ExpandedSubject(frozenset(), frozenset({MAP})), ProcessScanResult(processes), kernel))
     times = "time" if unnamed == 1 else "times"
     assert said == ([f"dm-3 is open {unnamed} more {times} than can be named"] if unnamed else [])
 
@@ -56,5 +56,7 @@ def test_a_btrfs_that_is_in_no_table_is_seen(disks: LabDisks) -> None:
     devices.mkdir(parents=True)
     (disks.root / "sys/devices/virtual/block/dm-3/dev").write_text(f"{MAP}\n")
     (devices / "dm-3").symlink_to(disks.root / "sys/devices/virtual/block/dm-3")
-    (said,) = Unnamed(Mounts(()), disks).uses(Spread(frozenset(), frozenset({MAP})), Found(), [])
+    (said,) = UnnamedUses(NamespaceMounts(()), disks).uses(
+        ExpandedSubject(frozenset(), frozenset({MAP})), ProcessScanResult(), []
+    )
     assert said.startswith("dm-3 holds a live btrfs that is in no mount table")

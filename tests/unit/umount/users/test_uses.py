@@ -30,7 +30,7 @@ def pids(answer: dict[str, Any]) -> set[int]:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_each_way_of_using_a_filesystem_is_found(each_way: dict[str, Any], way: str) -> None:
+def test_each_kind_of_use_of_a_filesystem_is_found(each_way: dict[str, Any], way: str) -> None:
     assert each_way["pids"][way] in pids(each_way["json"])
 
 
@@ -45,7 +45,7 @@ def test_nothing_is_missing_that_others_find(each_way: dict[str, Any], tool: str
     assert theirs <= pids(each_way["json"])
 
 
-def test_an_owner_is_said_with_what_it_does(each_way: dict[str, Any]) -> None:
+def test_an_owner_is_described_with_what_it_does(each_way: dict[str, Any]) -> None:
     assert "  program writes: 1 process, 1 file open for writing\n" in each_way["text"]
     assert "  program binds: 1 process, 1 bound socket\n" in each_way["text"]
     assert "  program maps: 1 process, 1 mapped file\n" in each_way["text"]
@@ -56,7 +56,7 @@ def test_what_is_mounted_below_and_in_other_namespaces_is_found(each_way: dict[s
     assert [mount["namespace_of"] for mount in each_way["json"]["mounts"]] == [None, "program elsewhere"]
 
 
-def test_a_mount_namespace_into_which_nobody_sees_is_said(each_way: dict[str, Any]) -> None:
+def test_a_mount_namespace_into_which_nobody_sees_is_reported(each_way: dict[str, Any]) -> None:
     (said,) = each_way["json"]["unseen"]
     assert said.endswith("/kept keeps has no process: nobody sees its mounts")
     assert not each_way["json"]["complete"]
@@ -77,12 +77,12 @@ def test_a_path_that_is_nowhere_is_an_error_with_a_remedy(each_way: dict[str, An
     assert "findmnt" in hint
 
 
-def test_who_is_not_root_hears_what_was_not_seen(each_way: dict[str, Any]) -> None:
+def test_a_non_root_user_learns_what_was_not_seen(each_way: dict[str, Any]) -> None:
     assert each_way["nobody"].startswith("exit 4: ")
     assert "processes belong to others: only root may inspect them" in each_way["nobody"]
 
 
-def test_a_loop_device_an_overlay_and_who_uses_them_are_found(stacked: dict[str, Any]) -> None:
+def test_a_loop_device_an_overlay_and_their_users_are_found(stacked: dict[str, Any]) -> None:
     answer = stacked["json"]
     assert {(use["kind"], use["name"]) for use in answer["kernel"]} >= {("loop", stacked["loop"])}
     assert [Path(use["name"]).name for use in answer["kernel"] if use["kind"] == "overlay"] == ["over"]
@@ -90,7 +90,7 @@ def test_a_loop_device_an_overlay_and_who_uses_them_are_found(stacked: dict[str,
     assert {owner["name"] for owner in answer["owners"]} == {"writes", "raw"}
 
 
-def test_a_device_is_used_by_its_filesystem_and_by_who_opens_it(stacked: dict[str, Any]) -> None:
+def test_a_device_is_used_by_its_filesystem_and_by_a_process_that_opens_it(stacked: dict[str, Any]) -> None:
     answer = stacked["device"]
     assert [Path(mount["path"]).name for mount in answer["mounts"]] == ["inner"]
     assert {owner["name"]: owner["device_opens"] for owner in answer["owners"]} == {"writes": 0, "raw": 1}

@@ -39,7 +39,7 @@ POD = "kubepods-burstable-pod12345678_1234_1234_1234_123456789abc.slice"
         ("/", "program postgres"),
     ],
 )  # grouped by meaning  # fmt: skip
-def test_an_owner_is_who_can_stop_it(path: str, said: str) -> None:
+def test_an_owner_is_the_unit_or_program_that_can_stop_it(path: str, said: str) -> None:
     assert str(owner(f"0::{path}\n".encode(), b"postgres")) == said
     assert str(owner(f"9:name=systemd:{path}\n1:cpu:/\n0::/\n".encode(), b"postgres")) == said
 

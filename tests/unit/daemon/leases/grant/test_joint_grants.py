@@ -13,7 +13,7 @@ from lab_node import ME, turn
 from lab_reserving import story
 from lab_waiting import LONG_S
 
-from enforcer.daemon.leases.grant.joint_grants import MOST_LEASES
+from enforcer.daemon.leases.grant.joint_grants import MAX_LEASES
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect, Source
 from enforcer.storage import disk_access
@@ -46,10 +46,10 @@ def own_steps(group, number):
 
 @story
 async def test_many_first_uses_need_few_calls_of_the_store(court, monkeypatch):
-    count = 1 + MOST_LEASES + 5
+    count = 1 + MAX_LEASES + 5
     group = Group(court, monkeypatch, count)
     assert not refused(await group.burst(*range(count)))
-    assert [len(each) for each in asked(group)] == [1, MOST_LEASES, 5]
+    assert [len(each) for each in asked(group)] == [1, MAX_LEASES, 5]
     assert {group.node.state(map_of(number)) for number in range(count)} == {GuardState.LIVE}
 
 

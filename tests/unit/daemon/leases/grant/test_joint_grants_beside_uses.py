@@ -13,7 +13,7 @@ from lab_reserving import story
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
-from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreHealth
 from enforcer.model.disks.disk_facts import UnleasedUse
 from enforcer.model.lease import Granted, NodeRecord
 from enforcer.util.clock import boot_ns
@@ -33,9 +33,9 @@ def used_elsewhere(group, *some):
     uses = tuple(UnleasedUse(resource(number), system=False).entry() for number in some)
     store.seen = NodeRecord(ME, "digest", (LUN.lun,), live=True), NodeRecord(OTHER, "digest", uses, live=False)
     peers = PeerUses(store, ME, node.devices.other_nodes)
-    peers.learn(store.seen, boot_ns())
+    peers.update(store.seen, boot_ns())
     cluster = RememberedCluster(store, ME, lambda: None)
-    node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreState(adopted=True), ignore_async)
+    node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreHealth(adopted=True), ignore_async)
 
 
 @story
@@ -72,7 +72,7 @@ async def test_a_lost_read_for_a_neighbour_leaves_the_first_time_for_its_own_gra
     used_elsewhere(group, 1)
     group.store.fenced[OTHER.node, OTHER.boot_id] = "admin"
     group.store.during = loses_one
-    async with leases._turns.of([LUN]):
+    async with leases._locks.lock([LUN]):
         both = [asyncio.create_task(leases.acquire(group.node.there[map_of(n)], n, {}, budget_s=1.0)) for n in (0, 1)]
         await asyncio.sleep(0)
     assert [isinstance(each, Granted) for each in await asyncio.gather(*both)] == [True, True]

@@ -23,12 +23,12 @@ def test_the_next_daemon_goes_on(node: Node) -> None:
         mine = node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=1)  # mounted all the time
         node.count(SECOND, uses=1)
-        told = [sentence for sentence, _ in await node.leases.take_up()]
+        told = [sentence for sentence, _ in await node.leases.adopt_with_facts()]
         assert len(told) == 2 and str(A2) in told[0] and f"token {mine.token}" in told[1]
         assert old not in node.store.records.values()
         assert node.held() == {B: (mine.token, "live")} and node.entry(SECOND).token == mine.token
         assert node.state(SECOND) is GuardState.LIVE and node.state(PART2) is GuardState.FREE
-        assert await node.leases.take_up() == [] and node.held()[B][0] == mine.token
+        assert await node.leases.adopt_with_facts() == [] and node.held()[B][0] == mine.token
 
     run(scenario())
 
@@ -40,7 +40,7 @@ def test_an_unused_lease_of_a_dead_daemon_admits_nobody_before_the_cached_blocks
     async def scenario() -> None:
         node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=int(is_used))
-        await node.leases.take_up()
+        await node.leases.adopt_with_facts()
         assert (node.state(SECOND) is GuardState.LIVE) == is_used
         await node.take(node.there[SECOND])
         assert [dev for dev, _ in node.dropped] == ([] if is_used else [SECOND])
@@ -49,7 +49,7 @@ def test_an_unused_lease_of_a_dead_daemon_admits_nobody_before_the_cached_blocks
 
 
 @pytest.mark.parametrize("taken_again", [False, True])
-def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: Node, taken_again: bool) -> None:
+def test_what_was_released_since_the_store_listed_it_is_not_taken_up(node: Node, taken_again: bool) -> None:
     """Leases are taken up beside other work. Who asks meanwhile is served, and then another node may be."""
     node.store.hold(B, ME)
 
@@ -66,7 +66,7 @@ def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: No
 
     async def scenario() -> None:
         node.store.during = asked_for
-        assert await node.leases.take_up() == []
+        assert await node.leases.adopt_with_facts() == []
         assert node.held().keys() == node.store.ours().keys()
         assert node.state(SECOND) is (GuardState.LIVE if taken_again else GuardState.FREE)
 
@@ -82,15 +82,15 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
     async def scenario() -> None:
         node.leases._ledger.reservations = node.reservations("wwn-*")
         later = node.there.pop(SECOND)
-        node.devices.scanner.reclassify()
-        await node.leases.take_up()
+        node.devices.scanner.scan_all_blocking()
+        await node.leases.adopt_with_facts()
         running = asyncio.create_task(node.leases.releases.run())
         await asyncio.sleep(0.1)
         assert storage.keys
         node.add(later)
 
         def ended() -> bool:
-            node.leases.use_ended(DevNum(0, 0))
+            node.leases.on_use_ended(DevNum(0, 0))
             return not storage.keys
 
         await until(ended)
@@ -99,8 +99,8 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
     run(scenario())
 
 
-def test_adoption_without_a_store_is_told(node: Node) -> None:
+def test_adoption_without_a_store_is_reported(node: Node) -> None:
     node.store.out_of_reach = True
     with pytest.raises(StoreUnavailable):
-        run(node.leases.take_up())
+        run(node.leases.adopt_with_facts())
     assert node.held() == {}

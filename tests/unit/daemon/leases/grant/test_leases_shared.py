@@ -13,22 +13,22 @@ from lab_marks import gfs2_superblock, ocfs2, ocfs2_superblock, sanlock
 from lab_node import ME, SECOND, B, Node, run
 from lab_waiting import LONG_S
 
-from enforcer.cluster.filesystems.stacks import StackState
-from enforcer.daemon.leases.grant.sharing import EXCLUSIVE, Want
+from enforcer.cluster.filesystems.stacks import ClusterStackState
+from enforcer.daemon.leases.grant.sharing import EXCLUSIVE, LeaseTerms
 from enforcer.daemon.requests.stages import lease_mode
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState, Op
 from enforcer.model.disks.resource import Mode
 from enforcer.model.intent import Source
-from enforcer.model.lease import Denied, Granted, Lease, Standing
+from enforcer.model.lease import Denied, Granted, Lease, LeaseStatus
 from enforcer.storage.filesystems import clusterfs
 from tools.rig.disks import Does
 
-SHARED = Want(Mode.CW)
-ASKER = Want(Mode.EX, counted=1)  # of file_open: the file that waits for the verdict is counted
+SHARED = LeaseTerms(Mode.CW)
+ASKER = LeaseTerms(Mode.EX, counted=1)  # of file_open: the file that waits for the verdict is counted
 
 
-async def ask(node: Node, want: Want, intent: int = 1) -> Granted | Denied:
+async def ask(node: Node, want: LeaseTerms, intent: int = 1) -> Granted | Denied:
     return await node.leases.acquire(node.there[SECOND], intent, {}, budget_s=LONG_S, want=want)
 
 
@@ -37,7 +37,7 @@ async def mounted(node: Node) -> Granted:
     granted = await ask(node, SHARED)
     assert isinstance(granted, Granted), granted
     node.count(SECOND, uses=1)
-    node.leases.taking.permit_over(1)
+    node.leases.taking.end_permit(1)
     return granted
 
 
@@ -64,10 +64,10 @@ def test_two_nodes_have_it_shared_and_the_table_says_so(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("theirs", "want"), [(Mode.CW, EXCLUSIVE), (Mode.EX, SHARED)])
-def test_shared_and_exclusive_exclude_each_other_by_name(node: Node, theirs: Mode, want: Want) -> None:
+def test_shared_and_exclusive_exclude_each_other_by_name(node: Node, theirs: Mode, want: LeaseTerms) -> None:
     node.store.hold(B, mode=theirs)
     denied = run(ask(node, want))
-    assert isinstance(denied, Denied) and denied.standing is Standing.ELSEWHERE and "node-2" in denied.reason
+    assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE and "node-2" in denied.reason
 
 
 def test_what_is_shared_and_used_here_is_not_taken_exclusively(node: Node) -> None:
@@ -123,14 +123,14 @@ async def used_alone_it_is_fresh(node: Node) -> None:
     """After what came late: the table says shared still, and the next exclusive use drops what is cached."""
     assert modes(node) == {Mode.CW} and GuardFlag.CLUSTER in flags(node)
     node.count(SECOND, uses=0)
-    node.leases.taking.permit_over(3)
+    node.leases.taking.end_permit(3)
     node.dropped.clear()
     assert isinstance(await ask(node, EXCLUSIVE, 4), Granted)
     assert modes(node) == {Mode.EX} and GuardFlag.CLUSTER not in flags(node)
     assert SECOND in [dev for dev, _ in node.dropped], "other nodes wrote while it was shared"
 
 
-def test_an_exclusive_grant_too_late_for_who_asked_leaves_no_old_blocks(node: Node) -> None:
+def test_an_exclusive_grant_too_late_for_its_caller_leaves_no_old_blocks(node: Node) -> None:
     async def begins(call: str) -> None:
         if call == "acquire done":
             node.store.during = None
@@ -168,7 +168,7 @@ def test_other_nodes_keep_it_from_becoming_exclusive(node: Node) -> None:
     run(all_of_it())
 
 
-def test_what_mkfs_has_left_over_is_given_back_before_the_mount(node: Node) -> None:
+def test_what_mkfs_has_left_over_is_released_before_the_mount(node: Node) -> None:
     async def all_of_it() -> None:
         await node.hold(node.there[SECOND])
         await mounted(node)
@@ -178,7 +178,7 @@ def test_what_mkfs_has_left_over_is_given_back_before_the_mount(node: Node) -> N
 
 
 @pytest.mark.parametrize("error", [TimeoutError(), OSError(5, "Input/output error")])
-def test_what_cannot_be_given_back_before_the_mount_leaves_its_caller_a_verdict(
+def test_what_cannot_be_released_before_the_mount_leaves_its_caller_a_verdict(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
     async def give_up(_lease: Lease, _others: object) -> None:
@@ -186,7 +186,7 @@ def test_what_cannot_be_given_back_before_the_mount_leaves_its_caller_a_verdict(
 
     async def all_of_it() -> None:
         await node.hold(node.there[SECOND])
-        monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
+        monkeypatch.setattr(node.leases._ledger.reservations, "leave", give_up)
         (verdict,) = await asyncio.gather(ask(node, SHARED, 2), return_exceptions=True)
         assert isinstance(verdict, Granted | Denied)
 
@@ -209,7 +209,7 @@ def test_what_is_used_exclusively_here_covers_a_mount_and_stays_exclusive(node: 
     [(ocfs2(9), "ocfs2-slot", EXCLUSIVE), (sanlock(9), "sanlock", SHARED), (sanlock(9), "sanlock", EXCLUSIVE)],
     ids=["a slot", "a lease, shared", "a lease"],
 )
-def test_a_stranger_on_the_disk_objects(node: Node, stranger: bytes, layer: str, want: Want) -> None:
+def test_a_stranger_on_the_disk_objects(node: Node, stranger: bytes, layer: str, want: LeaseTerms) -> None:
     node.disks.write(SECOND, 0, stranger)
     denied = run(ask(node, want))
     assert isinstance(denied, Denied) and denied.veto == layer
@@ -224,8 +224,8 @@ def test_the_slots_of_its_own_cluster_are_no_strangers(node: Node) -> None:
 def test_what_was_mounted_before_is_leased_as_it_is(
     node: Node, monkeypatch: pytest.MonkeyPatch, shared: bool, mode: Mode
 ) -> None:
-    monkeypatch.setattr(clusterfs, "mounted_shared", lambda dev, name: (dev, name) == (SECOND, "sdb") and shared)
-    assert run(node.leases.take_in_use(node.there[SECOND], budget_s=LONG_S)) is None
+    monkeypatch.setattr(clusterfs, "is_mounted_shared", lambda dev, name: (dev, name) == (SECOND, "sdb") and shared)
+    assert run(node.leases.acquire_for_existing_use(node.there[SECOND], budget_s=LONG_S)) is None
     assert modes(node) == {mode}
 
 
@@ -233,9 +233,9 @@ class FakeStack:
     def __init__(self, trouble: str = "") -> None:
         self.trouble, self.asked = trouble, list[str]()
 
-    async def state(self, cluster: str) -> StackState:
+    async def state(self, cluster: str) -> ClusterStackState:
         self.asked.append(cluster)
-        return StackState(self.trouble, "look there")
+        return ClusterStackState(self.trouble, "look there")
 
 
 def stacked(court: Court, monkeypatch: pytest.MonkeyPatch, trouble: str = "") -> FakeStack:

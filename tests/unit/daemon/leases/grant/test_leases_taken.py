@@ -10,7 +10,7 @@ from lab_node import A1, BOTH, DISK, OTHER, PART, PART2, SECOND, A, B, Node, run
 from lab_waiting import LONG_S
 
 from enforcer.kernel.abi import GuardState
-from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease import Denied, Granted, LeaseStatus
 
 
 def test_a_grant_is_in_the_guard_table(node: Node) -> None:
@@ -38,7 +38,7 @@ def test_all_or_nothing(node: Node) -> None:
         node.add(BOTH)
         node.store.hold(B)
         denied = await node.refused(BOTH)
-        assert denied.standing is Standing.ELSEWHERE and denied.blocking[0].lease.holder == OTHER
+        assert denied.standing is LeaseStatus.ELSEWHERE and denied.blocking[0].lease.holder == OTHER
         assert node.held() == {} and node.store.ours() == {}
         assert node.state(PART) is GuardState.FREE and node.state(BOTH.dev) is GuardState.ELSEWHERE
         assert node.state(SECOND) is GuardState.ELSEWHERE  # what the refusal told is in the table at once
@@ -95,7 +95,7 @@ def test_a_store_that_is_silent_denies(node: Node) -> None:
     async def scenario() -> None:
         node.store.out_of_reach = True
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is Standing.UNKNOWN and node.state(SECOND) is GuardState.FREE
+        assert denied.standing is LeaseStatus.UNKNOWN and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
 
@@ -105,7 +105,7 @@ def test_without_a_live_session_nothing_is_permitted(node: Node, ago_s: int) -> 
     async def scenario() -> None:
         node.session_until_ns = node.now() - ago_s * 10**9
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is Standing.UNKNOWN and "keeper" in denied.reason
+        assert denied.standing is LeaseStatus.UNKNOWN and "keeper" in denied.reason
         assert node.state(SECOND) is GuardState.FREE
         await node.leases.releases.release_unused()  # it was granted, and nobody uses it
         assert node.store.ours() == {} and node.held() == {}
@@ -118,13 +118,13 @@ def test_what_is_held_is_not_permitted_without_a_session(node: Node) -> None:
         node.session_until_ns = node.now() + 10**12
         await node.hold(node.there[SECOND])
         node.session_until_ns = 0
-        assert (await node.refused(node.there[SECOND])).standing is Standing.UNKNOWN
+        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.UNKNOWN
         assert node.store.calls == ["acquire"] * 2
 
     run(scenario())
 
 
-def test_a_session_that_begins_in_time_is_waited_for(node: Node) -> None:
+def test_a_session_that_starts_in_time_is_waited_for(node: Node) -> None:
     async def scenario() -> None:
         node.session_until_ns = 0
         asked = asyncio.create_task(node.leases.acquire(node.there[SECOND], 1, {}, budget_s=LONG_S))
@@ -140,14 +140,14 @@ def test_covered_means_all_of_it(node: Node) -> None:
     async def scenario() -> None:
         node.add(BOTH)
         await node.take(node.there[SECOND])
-        assert node.leases.covered(node.there[SECOND]) and not node.leases.covered(BOTH)
+        assert node.leases.is_covered(node.there[SECOND]) and not node.leases.is_covered(BOTH)
         await node.take(node.there[DISK])
-        assert node.leases.covered(BOTH)
+        assert node.leases.is_covered(BOTH)
 
     run(scenario())
 
 
-def test_who_waited_for_its_turn_while_the_store_was_silent_is_denied_in_time_for_the_same_reason(node: Node) -> None:
+def test_a_caller_queued_on_the_lock_while_the_store_was_silent_is_denied_in_time_with_that_reason(node: Node) -> None:
     async def patience(call: str) -> None:
         if call == "acquire":
             await asyncio.sleep(0.01)  # the other one comes
@@ -157,7 +157,7 @@ def test_who_waited_for_its_turn_while_the_store_was_silent_is_denied_in_time_fo
         node.store.out_of_reach, node.store.during = True, patience
         both = [node.leases.acquire(node.there[SECOND], intent, {}, budget_s=10.0) for intent in (1, 2)]
         first, second = await asyncio.gather(*both)
-        assert first == second == Denied(Standing.UNKNOWN, "the lease store did not answer")
+        assert first == second == Denied(LeaseStatus.UNKNOWN, "the lease store did not answer")
         assert node.store.calls == ["acquire"]
         node.store.out_of_reach, node.store.during = False, None
         await node.take(node.there[SECOND])

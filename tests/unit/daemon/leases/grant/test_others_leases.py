@@ -7,8 +7,8 @@ import asyncio
 
 from lab_node import OTHER, run
 
-from enforcer.daemon.base.portions import PORTION
-from enforcer.daemon.leases.grant.others_leases import OthersLeases
+from enforcer.daemon.base.portions import BATCH_SIZE
+from enforcer.daemon.leases.grant.others_leases import PeerLeases
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import HeldLease, Lease, Liveness
 
@@ -23,10 +23,10 @@ class Ours(set[ResourceId]):
         return super().__contains__(resource)
 
 
-def test_whoever_waits_has_a_turn_while_all_leases_of_a_cluster_are_compared() -> None:
+def test_waiting_tasks_get_to_run_while_all_leases_of_a_cluster_are_compared() -> None:
     leases = [
         HeldLease(Lease(ResourceId(f"wwn-{number}"), Mode.EX, OTHER, number + 1, ""), Liveness.LIVE)
-        for number in range(20 * PORTION)
+        for number in range(20 * BATCH_SIZE)
     ]
     ours, steps = Ours(), list[int]()
 
@@ -37,11 +37,11 @@ def test_whoever_waits_has_a_turn_while_all_leases_of_a_cluster_are_compared() -
             await asyncio.sleep(0)
 
     async def scenario() -> None:
-        waiting, others = asyncio.create_task(wait_for_turns()), OthersLeases()
+        waiting, others = asyncio.create_task(wait_for_turns()), PeerLeases()
         changed = [lun async for lun, _ in others.replace(leases, ours)]
         assert len(changed) == len(leases)
         assert [lun async for lun, _ in others.replace(leases, ours)] == []
         waiting.cancel()
 
     run(scenario())
-    assert sum(steps) >= len(leases) and max(steps) <= PORTION
+    assert sum(steps) >= len(leases) and max(steps) <= BATCH_SIZE

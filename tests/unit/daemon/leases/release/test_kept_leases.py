@@ -23,7 +23,7 @@ def test_a_refusal_has_the_reason_of_this_very_lease_while_its_holder_lives(node
 
 @given(st.text(max_size=400))
 def test_a_reason_is_published_as_one_short_line_and_names_no_lun(why):
-    entries = disk_facts.Published(frozenset({"wwn-a"}), kept={"7:wwn-a/p1": why}).entries()
+    entries = disk_facts.PublishedFacts(frozenset({"wwn-a"}), kept={"7:wwn-a/p1": why}).entries()
     heard = disk_facts.read(entries)
     assert heard.luns == {"wwn-a"} and list(heard.kept) == ["7:wwn-a/p1"]
     assert all(entry.isprintable() and len(entry) < 256 for entry in entries)
@@ -33,6 +33,6 @@ def test_a_reason_is_published_as_one_short_line_and_names_no_lun(why):
 def test_a_node_of_version_0_2_takes_no_reason_for_a_lun():
     """That version drops the entries with these prefixes, and descriptions whose size is no number."""
     dropped = ("about-names:", "about-former:", "about-disk:", "about-version:", "about-old-map:")
-    entries = disk_facts.Published(frozenset({"wwn-a"}), kept={"7:wwn-a": "sdb: down"}).entries()
+    entries = disk_facts.PublishedFacts(frozenset({"wwn-a"}), kept={"7:wwn-a": "sdb: down"}).entries()
     assert {entry for entry in entries if not entry.startswith(dropped)} == {"wwn-a"}
     assert not disk_facts.read(entries).disks

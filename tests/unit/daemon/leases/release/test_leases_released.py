@@ -24,7 +24,7 @@ from enforcer.util.errors import EnforcerError
 from tools.rig.disks import Does
 
 
-def test_what_is_unused_goes_by_way_of_closing(node: Node) -> None:
+def test_what_is_unused_goes_through_closing(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         at_release: list[GuardState] = []
@@ -48,7 +48,7 @@ def test_after_a_btrfs_a_disk_without_openers_is_not_claimed(node: Node, facts, 
 
     async def scenario() -> None:
         await node.leases.acquire(node.there[SECOND], 1, facts, budget_s=LONG_S)
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         node.disks.is_open = lambda _: is_open
         await node.leases.releases.release_unused()
         assert node.held() == {} and bool(node.probed) == (is_open is not False)
@@ -57,7 +57,7 @@ def test_after_a_btrfs_a_disk_without_openers_is_not_claimed(node: Node, facts, 
 
 
 @pytest.mark.parametrize("counts", [{"uses": 1}, {"inflight": 1}, {"uses": 1, "inflight": 1}])
-def test_nothing_in_use_is_given_back(node: Node, counts: dict[str, int]) -> None:
+def test_nothing_in_use_is_released(node: Node, counts: dict[str, int]) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, **counts)
@@ -79,7 +79,7 @@ def test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lea
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, os.getpid())
-        giving = asyncio.create_task(node.leases.releases._give_back(B))
+        giving = asyncio.create_task(node.leases.releases._release_in_background(B))
         node.pass_s(PROGRAM_NS / 1e9 - 1)
         await asyncio.sleep(3 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours() and node.state(SECOND) is GuardState.LIVE
@@ -95,7 +95,7 @@ def test_mdadm_keeps_the_lease_of_a_member_while_it_prepares_the_others(
     node: Node, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     programs = {7: "mdadm"}
-    monkeypatch.setattr(use_counts, "running", programs.get)
+    monkeypatch.setattr(use_counts, "process_name", programs.get)
     node.close(SECOND, 7)
     node.pass_s(500)
     assert node.leases.uses.may_be_opened_again([SECOND])
@@ -112,7 +112,7 @@ def test_a_program_that_has_ended_keeps_a_lease_for_a_moment_only(node: Node) ->
     async def scenario(ended: int) -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, ended)
-        giving = asyncio.create_task(node.leases.releases._give_back(B))
+        giving = asyncio.create_task(node.leases.releases._release_in_background(B))
         await asyncio.sleep(2 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours()
         node.pass_s(MOMENT_NS / 1e9)
@@ -148,7 +148,7 @@ def test_a_permit_keeps_the_lease_until_it_is_over_or_forgotten(node: Node) -> N
     async def scenario() -> None:
         await node.take(node.there[SECOND], 1)
         await node.take(node.there[SECOND], 2)
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         await node.leases.releases.release_unused()
         assert node.state(SECOND) is GuardState.LIVE and node.store.ours()
         node.pass_s(PERMIT_NS / 1e9 - 1)
@@ -192,7 +192,7 @@ def test_an_open_that_slipped_in_before_closing_is_seen(node: Node, monkeypatch:
     run(scenario())
 
 
-def test_who_asks_while_it_is_given_back_goes_to_the_store(node: Node) -> None:
+def test_a_caller_that_asks_while_it_is_released_goes_to_the_store(node: Node) -> None:
     async def scenario() -> None:
         first = await node.hold(node.there[SECOND])
         arrived, go_on = asyncio.Event(), asyncio.Event()
@@ -231,7 +231,7 @@ def test_a_permit_that_comes_while_the_release_waits_is_not_disturbed(
             publish()
             closing.append(node.state(SECOND))
 
-        async with node.leases._turns.of(frozenset({B})):
+        async with node.leases._locks.lock(frozenset({B})):
             releasing = asyncio.create_task(node.leases.releases.release_unused())
             await turn()
             asked = asyncio.create_task(node.leases.acquire(node.there[SECOND], 2, {}, budget_s=LONG_S))
@@ -253,7 +253,7 @@ def test_a_whole_disk_goes_although_a_part_is_claimed(node: Node) -> None:
     async def scenario() -> None:
         await node.take(node.there[PART])
         await node.take(node.there[DISK])
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         node.count(PART, uses=1)
         for dev in (DISK, PART):
             node.disks.fail(Does.CLAIM, dev, errno.EBUSY)
@@ -275,17 +275,17 @@ def test_a_whole_disk_stays_if_the_part_hangs_on_its_lease(node: Node) -> None:
     run(scenario())
 
 
-def test_the_loop_gives_back_and_survives(node: Node) -> None:
+def test_the_loop_releases_and_survives(node: Node) -> None:
     async def scenario() -> None:
         await node.take(node.there[SECOND])
         await node.take(node.there[PART], 2)
         node.store.during = _fail_once()
         loop = asyncio.create_task(node.leases.releases.run())
-        node.leases.taking.permit_over(1)
-        node.leases.taking.permit_over(2)
+        node.leases.taking.end_permit(1)
+        node.leases.taking.end_permit(2)
 
         def given_back() -> bool:
-            node.leases.use_ended(DevNum(0, 0))
+            node.leases.on_use_ended(DevNum(0, 0))
             return not node.store.ours()
 
         await until(given_back)
@@ -336,7 +336,7 @@ def test_what_cannot_be_written_back_keeps_its_lease(node: Node, trouble: Except
     run(scenario())
 
 
-def test_nothing_is_given_back_before_the_guard_has_heard_of_it(node: Node) -> None:
+def test_nothing_is_released_before_the_guard_was_notified_of_it(node: Node) -> None:
     """Not even if its table could not be written the first time."""
     write, states = node.tables.guard.put, []
 

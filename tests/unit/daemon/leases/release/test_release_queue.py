@@ -12,7 +12,7 @@ from lab_node import Node, disk, run
 from lab_waiting import HANG_S
 
 from enforcer.daemon.leases.release import release_queue, releases
-from enforcer.daemon.leases.release.release_queue import AT_ONCE, ReleaseQueue
+from enforcer.daemon.leases.release.release_queue import MAX_CONCURRENT, ReleaseQueue
 from enforcer.model.disks.resource import DevNum, ResourceId
 
 
@@ -23,20 +23,20 @@ def no_timer_is_due(monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("told", [True, False], ids=["told of changes", "not told"])
-def test_the_awaited_begin_first_and_the_failed_last_and_else_the_oldest_of_a_free_lun(told: bool) -> None:
+def test_the_awaited_start_first_and_the_failed_last_and_else_the_oldest_of_a_free_lun(told: bool) -> None:
     dice = random.Random(1)
     awaited, changed, tasks, waiting, running, begun = set(), [], {}, {}, set(), set()
     drain = [lambda: [changed.pop() for _ in changed[:]]]
     queue = ReleaseQueue(awaited.__contains__, *drain * told)
 
     async def release(resource, last):
-        async with queue.place(resource, last=last):
+        async with queue.slot(resource, low_priority=last):
             begun.add(resource)
             await asyncio.Event().wait()
 
     def begin_by_the_rule():
         for each in sorted(waiting, key=lambda each: -1 if each in awaited else waiting[each]):
-            if len(running) < AT_ONCE * (1 + (each in awaited)) and each.lun not in {r.lun for r in running}:
+            if len(running) < MAX_CONCURRENT * (1 + (each in awaited)) and each.lun not in {r.lun for r in running}:
                 running.add(each)
                 del waiting[each]
 
@@ -59,7 +59,7 @@ def test_the_awaited_begin_first_and_the_failed_last_and_else_the_oldest_of_a_fr
             await asyncio.sleep(0)
             await asyncio.sleep(0)
             assert begun & tasks.keys() == running
-            assert queue.wanted(ResourceId("lun-0")) == any(
+            assert queue.has_waiters(ResourceId("lun-0")) == any(
                 r.lun == "lun-0" and not last for r, last in waiting.items()
             )
 

@@ -14,12 +14,12 @@ from lab_node import DISK, SAN, SECOND, A, B, Node, run
 from lab_view import NO_OBJECTION, View
 from lab_waiting import LONG_S
 
-from enforcer.cluster.view import Opinion, Stance
+from enforcer.cluster.view import Opinion, OpinionKind
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
-from enforcer.daemon.requests.request import GO_ON, Entry, Request
+from enforcer.daemon.requests.request import GO_ON, AskEntry, Request
 from enforcer.daemon.requests.stages import consent as module
 from enforcer.daemon.requests.stages import lease_stage
-from enforcer.daemon.requests.stages.consent import Consent, locate
+from enforcer.daemon.requests.stages.consent import ManagerStage, locate
 from enforcer.kernel.abi import AskFlag, GuardFlag, Op
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.intent import Effect, Source, Verdict
@@ -28,8 +28,8 @@ from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTable, DmTarget
 from tools.rig.machine import lv_uuid
 
-VOUCHES = Opinion(Stance.VOUCHES, "fs is starting here by the cluster")
-OBJECTS = Opinion(Stance.OBJECTS, "fs is active on ha2", "crm_mon -1", "ha2")
+VOUCHES = Opinion(OpinionKind.VOUCHES, "fs is starting here by the cluster")
+OBJECTS = Opinion(OpinionKind.OBJECTS, "fs is active on ha2", "crm_mon -1", "ha2")
 
 
 @dataclass
@@ -37,7 +37,7 @@ class Both:
     court: Court
     view: View = field(default_factory=View)
 
-    def judge(self, told: Entry | None = None) -> Verdict:
+    def judge(self, told: AskEntry | None = None) -> Verdict:
         self.court.view = self.view
         return self.court.judge(told or mount())[1]
 
@@ -71,7 +71,7 @@ def test_both_agree_and_it_is_permitted(both: Both) -> None:
     assert (both.view.asked[0].dev, both.view.asked[0].resources) == (SECOND, (B,))
 
 
-def test_a_view_that_changes_its_mind_while_the_store_is_slow_is_heard(
+def test_a_view_that_changes_its_opinion_while_the_store_is_slow_is_heeded(
     both: Both, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lease_stage, "STALE_S", 0.0)
@@ -103,7 +103,7 @@ def test_a_lun_that_other_nodes_see_is_leased_of_a_store_for_one_node_only_if_th
     assert both.judge().effect is Effect.PERMIT
 
 
-def test_the_managers_word_for_one_request_stands_for_no_other(node: Node) -> None:
+def test_the_managers_opinion_for_one_request_stands_for_no_other(node: Node) -> None:
     """Neither for one that comes meanwhile, nor for the next one on the same LUN."""
     node.multi_attached = {"wwn-a", "wwn-b"}.__contains__
     node.build()
@@ -122,7 +122,7 @@ def test_the_managers_word_for_one_request_stands_for_no_other(node: Node) -> No
         assert isinstance(await node.leases.acquire(other, 2, {}, budget_s=LONG_S), Denied)
         go.set()
         assert isinstance(await agent, Granted)
-        node.leases.taking.permit_over(1)
+        node.leases.taking.end_permit(1)
         await node.leases.releases.release_unused()
         assert node.store.ours() == {}
         assert isinstance(await node.leases.acquire(starting, 3, {}, budget_s=LONG_S), Denied)
@@ -130,16 +130,16 @@ def test_the_managers_word_for_one_request_stands_for_no_other(node: Node) -> No
     run(scenario())
 
 
-def test_what_runs_here_already_is_leased_and_a_double_use_is_told(node: Node) -> None:
-    view = View([Opinion(Stance.OBJECTS, "fs is active on node-9", holder="node-9")])
+def test_what_runs_here_already_is_leased_and_a_double_use_is_reported(node: Node) -> None:
+    view = View([Opinion(OpinionKind.OBJECTS, "fs is active on node-9", holder="node-9")])
     device = node.devices.known[SECOND].device
 
     async def scenario() -> None:
-        denied = await Consent(view, node.leases, lvm_programs=()).take_in_use(device)
+        denied = await ManagerStage(view, node.leases, lvm_programs=()).acquire_for_existing_use(device)
         assert denied is not None and denied.reason == "fs is active on node-9"
         assert B in node.store.ours() and view.asked[0].running
-        view.opinions = [Opinion(Stance.OBJECTS, "the cluster's state is unknown: corosync is not running")]
-        assert await Consent(view, node.leases, lvm_programs=()).take_in_use(device) is None
+        view.opinions = [Opinion(OpinionKind.OBJECTS, "the cluster's state is unknown: corosync is not running")]
+        assert await ManagerStage(view, node.leases, lvm_programs=()).acquire_for_existing_use(device) is None
 
     run(scenario())
 
@@ -157,7 +157,7 @@ def test_a_holder_that_was_fenced_meanwhile_is_no_longer_waited_for(
         store.records.clear()
         return True
 
-    monkeypatch.setattr(ManagerFencings, "freed", freed)
+    monkeypatch.setattr(ManagerFencings, "check_fenced", freed)
     assert both.judge().effect is Effect.PERMIT
 
 
@@ -179,10 +179,13 @@ def test_a_path_means_what_it_is_now(monkeypatch: pytest.MonkeyPatch, tmp_path: 
 
 def test_without_a_device_there_is_nothing_to_ask(node: Node) -> None:
     view = View([OBJECTS])
-    assert run(Consent(view, node.leases, lvm_programs=()).ask(Request.of(mount(None)))) is GO_ON and view.asked == []
+    assert (
+        run(ManagerStage(view, node.leases, lvm_programs=()).ask(Request.from_entry(mount(None)))) is GO_ON
+        and view.asked == []
+    )
 
 
-def test_the_view_is_told_which_task_asks(both: Both) -> None:
+def test_the_view_learns_which_task_asks(both: Both) -> None:
     told = mount()
     both.judge(told)
     assert [use.tid for use in both.view.asked] == [told.tid]
@@ -190,7 +193,7 @@ def test_the_view_is_told_which_task_asks(both: Both) -> None:
 
 def test_the_view_learns_the_group_of_a_table_whose_disk_does_not_show_it(both, monkeypatch) -> None:
     both.court.table = DmTable("shared-db", lv_uuid("a"), DevNum(253, 0), (DmTarget(0, 8, "linear", b"8:16 0"),))
-    monkeypatch.setattr(dmtable, "named", lambda *_: both.court.table)
+    monkeypatch.setattr(dmtable, "with_map_identity", lambda *_: both.court.table)
     both.view.opinions = [VOUCHES]
     assert both.judge(TABLE).token
     assert (both.view.asked[-1].dev, "vg:shared" in both.view.asked[-1].aliases) == (SECOND, True)
@@ -205,7 +208,7 @@ def test_a_start_waits_for_the_holder_although_its_rule_has_no_wait(both) -> Non
 
 @pytest.mark.parametrize("opinion", [NO_OBJECTION, OBJECTS])
 def test_an_open_under_a_lease_that_no_other_node_sees_is_judged_by_the_view_alone(both, node, opinion) -> None:
-    node.devices.table.asks = True
+    node.devices.table.ask_on_write = True
     assert both.judge().token
     assert node.tables.guard.get(SECOND.to_kernel()).flags & GuardFlag.ASKS
     both.view.opinions = [opinion]
@@ -222,7 +225,7 @@ def test_without_a_verdict_an_open_under_a_lease_is_left_to_the_kernel(court, er
 @pytest.mark.parametrize("is_for_agent", [False, True])
 def test_only_an_agent_waits_for_the_end_of_an_election(both, is_for_agent) -> None:
     both.view.opinions = [
-        Opinion(Stance.OBJECTS, "no controller is elected", may_pass=True, is_for_agent=is_for_agent),
+        Opinion(OpinionKind.OBJECTS, "no controller is elected", may_pass=True, is_for_agent=is_for_agent),
         VOUCHES,
     ]
     assert refuses(both.judge()) is not is_for_agent

@@ -13,14 +13,14 @@ from lab_node import OTHER, SAN, SECOND, A, B, run
 
 from enforcer.cluster.pacemaker import pacemaker
 from enforcer.cluster.pacemaker.corosync import Votes
-from enforcer.cluster.pacemaker.pacemaker_caller import Caller
-from enforcer.cluster.view import Site as Place
-from enforcer.cluster.view import Use
-from enforcer.daemon.leases.grant.sharing import Want
+from enforcer.cluster.pacemaker.pacemaker_caller import PacemakerCaller
+from enforcer.cluster.view import ResolvedDevice as Place
+from enforcer.cluster.view import UseQuery
+from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.requests.stages import lease_mode
 from enforcer.model.disks.resource import Mode
 from enforcer.model.intent import Effect
-from enforcer.model.node_state import Guard, LunGuard
+from enforcer.model.node_state import GuardLevel, LunGuard
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.pacemaker import pacemaker_view
 
@@ -43,10 +43,10 @@ class Cluster:
         self.court, self.disk, self.store = court, Site(court.node, monkeypatch), court.node.store
         self.disk.content, self.store.name = lambda _: bytes(len(PV)), "etcd"
         self.members = [("here", 1, "true"), (OTHER.node, 2, "true")]
-        self.votes, self.caller, self.reads = WHOLE, Caller("fs", "start", pid=7), 0
+        self.votes, self.caller, self.reads = WHOLE, PacemakerCaller("fs", "start", pid=7), 0
         self.view = court.view = pacemaker_view(lambda _: Place(SECOND, (B,)), lease_store=True)
         monkeypatch.setattr(self.view._corosync, "votes", self._votes)
-        monkeypatch.setattr(pacemaker, "caller", lambda _tid: self.caller)
+        monkeypatch.setattr(pacemaker, "identify_caller", lambda _tid: self.caller)
         monkeypatch.setattr(pacemaker, "_output", self._output)
         court.rules(replace(SAN, never_waits=True))
 
@@ -91,7 +91,7 @@ def test_the_lease_of_another_node_refuses_it(cluster):
 
 
 DOUBTS = {
-    "a peer only records": lambda c: setattr(c.store, "seen", (peer(guard=LunGuard(Guard.AUDIT)),)),
+    "a peer only records": lambda c: setattr(c.store, "seen", (peer(guard=LunGuard(GuardLevel.AUDIT)),)),
     "a peer has no session": lambda c: setattr(c.store, "seen", (peer(live=False),)),
     "a peer does not see the disk": lambda c: setattr(c.store, "seen", (peer(luns=(A.lun,)),)),
     "a peer uses it without a lease": lambda c: setattr(c.store, "seen", (peer(unleased=(B.lun,)),)),
@@ -105,7 +105,7 @@ DOUBTS = {
 
 
 @pytest.mark.parametrize("doubt", DOUBTS)
-def test_in_doubt_pacemaker_is_read_and_vouches(cluster, doubt):
+def test_when_uncertain_pacemaker_is_read_and_vouches(cluster, doubt):
     DOUBTS[doubt](cluster)
     assert cluster.mount().reason.endswith("fs is starting here by the cluster") and cluster.reads == 1
 
@@ -115,7 +115,9 @@ def test_the_quorum_counts_as_it_is_now(cluster, votes):
     assert refuses(cluster.mount(lambda: setattr(cluster, "votes", votes))) and not cluster.store.ours()
 
 
-@pytest.mark.parametrize("caller", [Caller(by_hand=True), Caller(), Caller("other", "monitor", pid=7)], ids=str)
+@pytest.mark.parametrize(
+    "caller", [PacemakerCaller(by_hand=True), PacemakerCaller(), PacemakerCaller("other", "monitor", pid=7)], ids=str
+)
 def test_no_other_caller_gets_past_pacemaker(cluster, caller):
     cluster.caller = caller
     assert "only the cluster's own agent may use it" in cluster.mount().reason
@@ -123,17 +125,17 @@ def test_no_other_caller_gets_past_pacemaker(cluster, caller):
 
 def test_a_use_that_other_nodes_may_share_is_judged_by_pacemaker(cluster, monkeypatch):
     async def shared(_self, request):
-        request.want = Want(Mode.CW)
+        request.terms = LeaseTerms(Mode.CW)
 
-    monkeypatch.setattr(lease_mode.LeaseMode, "choose", shared)
+    monkeypatch.setattr(lease_mode.LeaseModeStage, "choose", shared)
     assert cluster.mount().effect is Effect.PERMIT and cluster.reads == 1
 
 
-def test_a_mark_that_needs_pacemakers_word_gets_it(cluster):
+def test_a_mark_that_needs_pacemakers_opinion_gets_it(cluster):
     cluster.disk.content, cluster.store.seen = lambda _: PV, (peer(names=("", "")),)
     assert cluster.mount().reason.endswith("fs is starting here by the cluster") and cluster.reads == 1
 
 
-def test_a_start_that_has_read_pacemaker_keeps_its_word(cluster):
-    verdict = cluster.mount(lambda: run(cluster.view.opinion(Use(SECOND, (B,), tid=7))))
+def test_a_start_that_has_read_pacemaker_keeps_its_opinion(cluster):
+    verdict = cluster.mount(lambda: run(cluster.view.opinion(UseQuery(SECOND, (B,), tid=7))))
     assert verdict.reason.endswith("fs is starting here by the cluster") and not cluster.reads

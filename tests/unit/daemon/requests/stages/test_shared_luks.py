@@ -11,7 +11,7 @@ from lab_node import DISK, SECOND, A, B, disk
 from lab_view import View
 from test_consent import OBJECTS
 
-from enforcer.cluster.view import Tool
+from enforcer.cluster.view import StorageTool
 from enforcer.daemon.requests.stages import shared_luks
 from enforcer.kernel.abi import AskFlag
 from enforcer.storage import dmtable
@@ -27,7 +27,7 @@ def dlm(court, node, monkeypatch):
     name = node.sysfs / "sys/kernel/config/dlm/cluster/cluster_name"
     name.parent.mkdir(parents=True)
     name.write_text("lab\n")
-    monkeypatch.setattr(dmtable, "named", lambda _disks, _told: court.table)
+    monkeypatch.setattr(dmtable, "with_map_identity", lambda _disks, _told: court.table)
     court.table = LUKS
     return name
 
@@ -58,10 +58,10 @@ def test_the_cluster_manager_can_object(court):
 @pytest.mark.parametrize(
     ("tool", "line", "flags", "passes"),
     [
-        (Tool.CRYPTSETUP, "open /dev/sdb plain", AskFlag.EXCLUSIVE, True),
-        (Tool.CRYPTSETUP, "open /dev/sdb plain --persistent", 0, False),
-        (Tool.CRYPTSETUP, "luksFormat /dev/sdb open", AskFlag.EXCLUSIVE, False),
-        (Tool.CRYPTSETUP, "luksErase /dev/sdb", AskFlag.EXCLUSIVE, False),
+        (StorageTool.CRYPTSETUP, "open /dev/sdb plain", AskFlag.EXCLUSIVE, True),
+        (StorageTool.CRYPTSETUP, "open /dev/sdb plain --persistent", 0, False),
+        (StorageTool.CRYPTSETUP, "luksFormat /dev/sdb open", AskFlag.EXCLUSIVE, False),
+        (StorageTool.CRYPTSETUP, "luksErase /dev/sdb", AskFlag.EXCLUSIVE, False),
         (None, "open /dev/sdb plain", AskFlag.EXCLUSIVE, False),
     ],
 )
