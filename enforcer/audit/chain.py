@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.audit.log_file import lines, pinned_files
-from enforcer.audit.read.before import UNKNOWN, TimeBound
+from enforcer.audit.read.time_bound import UNKNOWN, TimeBound
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.rotation import is_rotated
 

@@ -17,8 +17,8 @@ from itertools import islice
 from pathlib import Path, PosixPath
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from enforcer.audit.read.before import TimeBound
-from enforcer.audit.read.packers import MAGIC_BYTES, detect_compressor, open_decompressed
+from enforcer.audit.read.decompression import MAGIC_BYTES, detect_compressor, open_decompressed
+from enforcer.audit.read.time_bound import TimeBound
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.rotation import rotation_suffix, sort_oldest_first
 from enforcer.linux.presence import exists

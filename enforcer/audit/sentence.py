@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from datetime import datetime, tzinfo
 from typing import Final
 
+from enforcer.audit.attribution import with_user
 from enforcer.audit.read.view import AuditRecord, HolderView, parse_time
-from enforcer.audit.signed import with_user
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import is_change
 from enforcer.model.intent import Effect

@@ -26,15 +26,15 @@ from typing import Final
 from enforcer.audit.buildid import PendingBuildId
 from enforcer.audit.chain import Tail, digest, first_record, read_tail, rotated_tail
 from enforcer.audit.journal import Journal, fields
-from enforcer.audit.read.before import KEY as BEFORE
+from enforcer.audit.read.time_bound import KEY as BEFORE
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import GAP, Origin, notice
 from enforcer.audit.sentence import describe_record
-from enforcer.linux.files import room
+from enforcer.linux.files import disk_space
 from enforcer.linux.presence import exists
+from enforcer.model.default_paths import AUDIT_LOG
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Effect
-from enforcer.model.places import AUDIT_LOG
 from enforcer.util.escape import to_json
 from enforcer.util.plural import counted
 
@@ -307,7 +307,7 @@ class AuditLog:
             self._fd = -1
 
     def _on_write_error(self, error: OSError) -> None:
-        if room.find_space_error(error):
+        if disk_space.find_space_error(error):
             log.error("audit records are lost: %s", OSError(error.errno, error.strerror, str(self._path)))
         with self._lock:
             self._counts["write_errors"] += 1

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer.boot import pacemaker
-from enforcer.boot.check import run_fsck
+from enforcer.boot.fsck import run_fsck
 from enforcer.boot.fstab import note, tables
 from enforcer.boot.fstab.links import LinkResolver
 from enforcer.boot.fstab.tables import BootLine

@@ -23,7 +23,7 @@ from enforcer.install.kubernetes import files
 from enforcer.install.node import InstallRoot
 from enforcer.install.pair.services import Runner
 from enforcer.linux.switch import is_off
-from enforcer.model.places import DETACHED
+from enforcer.model.default_paths import DETACHED
 from enforcer.model.versions import UPGRADE_FIRST, is_too_old
 from enforcer.settings import PathSettings
 from enforcer.util.errors import EnforcerError

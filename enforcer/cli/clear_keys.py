@@ -13,7 +13,7 @@ from enforcer.daemon.offline.lun_keys import is_foreign, owner
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.model.lease import Holder
-from enforcer.model.outlasting import all_keys, holds_reservation, outlasts_keys
+from enforcer.model.orphaned_reservations import all_keys, holds_reservation, outlasts_keys
 from enforcer.model.reservations.left_keys import clear_command
 from enforcer.model.reservations.reservation import ReservationReport
 from enforcer.model.reservations.roster import RosterRole

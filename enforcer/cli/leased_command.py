@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from enforcer.frontend.control_client import ControlClient
-from enforcer.node import groups
+from enforcer.node import cgroups
 from enforcer.util.errors import EnforcerError, Exit, LeaseLost, LeaseTaken, NotRunning, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import number, text
@@ -71,11 +71,11 @@ class LeasedCommand:
         ``extra_fields`` go into the request for the lease. Raises EnforcerError.
         """
         program = self._command[0]  # all nodes are told of it, and an argument may be a password
-        groups.check_writable()  # now, and not at a takeover after days of waiting
+        cgroups.check_writable()  # now, and not at a takeover after days of waiting
         granted = acquire_lease(
             self._socket, {"name": self._name, "command": program or "?", **(extra_fields or {})}, wait_s
         )
-        self._token, self._group = number(granted, "token"), groups.as_seen_here(Path(text(granted, "group")))
+        self._token, self._group = number(granted, "token"), cgroups.as_seen_here(Path(text(granted, "group")))
         if not self._group.parent.is_dir():  # enforcerd gives the lease back when this process has ended
             hint = "in a unit, look at InaccessiblePaths=, TemporaryFileSystem= and RootDirectory="
             raise EnforcerError("the control groups are hidden here, so the command cannot enter its own", hint=hint)
@@ -84,7 +84,7 @@ class LeasedCommand:
         try:
             status = self._wait_for_exit(self._start(before))
         finally:
-            lost = groups.is_lost(self._group)
+            lost = cgroups.is_lost(self._group)
             self._kill_remaining()
             if not lost:  # or the store is out of reach, and the news must not wait for it
                 self._release()
@@ -97,7 +97,7 @@ class LeasedCommand:
 
     def _start(self, signals: set[int | signal.Signals]) -> subprocess.Popen[bytes]:
         def enter() -> None:
-            groups.enter(self._group)
+            cgroups.enter(self._group)
             signal.pthread_sigmask(signal.SIG_SETMASK, signals)
 
         environment = {**os.environ, "ENFORCER_LEASE": self._name, "ENFORCER_TOKEN": str(self._token)}
@@ -126,12 +126,12 @@ class LeasedCommand:
 
         They get SIGTERM, and SIGKILL after a while or on another stop signal.
         """
-        groups.terminate(self._group)
+        cgroups.terminate(self._group)
         until_s = time.monotonic() + GRACE_S
-        while not groups.is_empty(self._group):
+        while not cgroups.is_empty(self._group):
             if time.monotonic() > until_s or signal.sigpending() & self._stop_signals:
-                groups.kill(self._group)
-            time.sleep(groups.POLL_S)
+                cgroups.kill(self._group)
+            time.sleep(cgroups.POLL_S)
 
     def _release(self) -> None:
         """Release the lease. If that fails, enforcerd does it after this process has ended."""
@@ -140,5 +140,5 @@ class LeasedCommand:
                 "lease-release", {"name": self._name, "token": self._token}
             )
         except EnforcerError as error:
-            if not groups.is_lost(self._group):
+            if not cgroups.is_lost(self._group):
                 sys.stderr.write(f"enforcer: enforcerd releases the lease later: {for_terminal(str(error), 2048)}\n")

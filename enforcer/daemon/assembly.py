@@ -47,7 +47,7 @@ from enforcer.daemon.leases.release.shutdown import release_at_shutdown
 from enforcer.daemon.reconcile.blockers import BlockerFinder
 from enforcer.daemon.reporting.command_notes import CommandNotes
 from enforcer.daemon.reporting.earlier_runs import last_record_time
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.requests.stages.resolver import DeviceResolver
 from enforcer.daemon.status.verbs import StatusVerb
 from enforcer.daemon.wiring import boot_hold as hold_wiring

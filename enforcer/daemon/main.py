@@ -155,13 +155,13 @@ def _main(arguments: Sequence[str] | None) -> int:
         options = parser().parse_args(arguments)
         import logging
 
-        from enforcer.linux.files import room
+        from enforcer.linux.files import disk_space
     logging.basicConfig(
         level=logging.DEBUG if options.verbose else logging.INFO,
         format="enforcerd: %(message)s",
         stream=sys.stderr,
     )
-    room.install_log_filter()
+    disk_space.install_log_filter()
     try:
         return int(_run(options))
     except EnforcerError as error:
@@ -178,7 +178,7 @@ def _main(arguments: Sequence[str] | None) -> int:
         return int(Exit.NOT_INSTALLED)
     except OSError as error:
         sys.stderr.write(f"enforcerd: {for_terminal(str(error), 2048)}\n")
-        room.wait_for_space_in_unit(error)
+        disk_space.wait_for_space_in_unit(error)
         return int(Exit.FAILURE)
     except KeyboardInterrupt:
         return INTERRUPTED

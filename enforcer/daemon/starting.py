@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.daemon.base.notify import notify
-from enforcer.node.files import STARTING, write_starting
+from enforcer.node.run_files import STARTING, write_starting
 from enforcer.util.clock import boot_ns
 
 POLL_S = 0.5

@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterator, Mapping
 
 from enforcer.linux.switch import start_advice
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from enforcer.util.errors import EnforcerError, Exit, NotListening, NotRunning, PermissionRefused
 from enforcer.util.escape import to_json
 from enforcer.util.json_fields import mapping, number, text

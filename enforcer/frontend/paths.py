@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import sys
 
-from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET, SETTINGS_FILE
+from enforcer.model.default_paths import AUDIT_LOG, CONTROL_SOCKET, SETTINGS_FILE
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:

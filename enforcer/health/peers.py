@@ -19,9 +19,9 @@ from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import CODES, Finding, finding, format_names
 from enforcer.model.lease import NodeRecord
-from enforcer.model.moves import remedy_to_follow
 from enforcer.model.node_state import GateState, GuardLevel, LunGuard, NodeState
 from enforcer.model.obstacles import Obstacle
+from enforcer.model.store_moves import remedy_to_follow
 from enforcer.model.versions import UPGRADE_FIRST
 
 _NOT_ENFORCED = (GuardLevel.OFF, GuardLevel.AUDIT)

@@ -19,12 +19,12 @@ from enforcer.frontend import command_log
 from enforcer.install import units
 from enforcer.install.lock_space import LockSpaces
 from enforcer.install.pair.services import PairServices, Runner
-from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.keeper.watchdog_control import UseProbe
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
 from enforcer.linux.switch import start_advice
-from enforcer.node.files import read_promises
-from enforcer.node.named import read_named
+from enforcer.node.named_lease_file import read_named
+from enforcer.node.run_files import read_promises
 from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings import terms as settings_terms
 from enforcer.settings.sections import CONFIRM, StoreIdentity

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from shlex import quote
 
-from enforcer.daemon.offline.store_visit import open_temporarily
+from enforcer.daemon.offline.temporary_store import open_temporarily
 from enforcer.model import request_clock
 from enforcer.model.disks.disk_facts import LEFT, MOVED, STATE
 from enforcer.model.lease import Holder

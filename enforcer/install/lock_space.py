@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from enforcer import settings
-from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.keeper.watchdog_control import UseProbe
 from enforcer.linux.processes.run import systemctl
 from enforcer.model.disks.volumes import WISHES
-from enforcer.node.files import read_promises
 from enforcer.node.identity import boot_id
-from enforcer.node.named import read_named
-from enforcer.storage.in_time import TimedCalls
+from enforcer.node.named_lease_file import read_named
+from enforcer.node.run_files import read_promises
+from enforcer.storage.timed_calls import TimedCalls
 from enforcer.stores.sanlock import records
 from enforcer.stores.sanlock.area import RecordArea
 from enforcer.stores.sanlock.client import SOCKET, LockSpace, SanlockDaemon, describe_result

@@ -12,10 +12,10 @@ from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.offline.store_visit import open_temporarily
+from enforcer.daemon.offline.temporary_store import open_temporarily
 from enforcer.install.leaving import notify_old_cluster
 from enforcer.install.removal import enforced_luns
-from enforcer.model import moves, request_clock
+from enforcer.model import request_clock, store_moves
 from enforcer.model.disks import disk_facts
 from enforcer.model.findings import format_names
 from enforcer.model.lease import TAKEN_OVER, Holder, Lease, NodeRecord
@@ -26,7 +26,7 @@ from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings.sections import CONFIRM
 from enforcer.storage import mounts
 from enforcer.storage.identity.all_devices import all_devices
-from enforcer.storage.in_time import TimedCalls
+from enforcer.storage.timed_calls import TimedCalls
 from enforcer.stores.claims import fence_command
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.interface import read_snapshot
@@ -89,7 +89,7 @@ class OldStore:
             notify_error = await notify_old_cluster(self._before, self._root)
             found = await self._check_uses()
             if found.may_grant and not (found.held or notify_error or force):
-                await asyncio.sleep(moves.VIEW_VALID_S * 4 / 3)  # so long, a grant may miss the mark
+                await asyncio.sleep(store_moves.VIEW_VALID_S * 4 / 3)  # so long, a grant may miss the mark
                 found = await self._check_uses()
             if not force:
                 _refuse_if_held(found)

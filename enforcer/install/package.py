@@ -27,13 +27,13 @@ from enforcer.install.node import InstallRoot
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
 from enforcer.kernel import pins, prerequisites, upgrade
 from enforcer.linux.switch import OFF, start_advice
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from enforcer.node import boot_terms, no_gate
 from enforcer.node.identity import holder, node_name
 from enforcer.node.machine import Machine
 from enforcer.policy import parse
 from enforcer.settings import terms
-from enforcer.storage import unwatched_disk
+from enforcer.storage import lease_disk_rule
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
@@ -228,7 +228,7 @@ def remove() -> None:
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
     _sanlock_name.remove()
-    unwatched_disk.update_rule("")
+    lease_disk_rule.update_rule("")
     with contextlib.suppress(OSError):
         Path(layout.ON_ZFS).unlink(missing_ok=True)
         Path(layout.EARLY).unlink(missing_ok=True)

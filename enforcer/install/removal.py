@@ -27,7 +27,7 @@ from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings import terms as settings_terms
 from enforcer.storage.identity.all_devices import all_devices
-from enforcer.stores.kubernetes import mark
+from enforcer.stores.kubernetes import renewal_mark
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 _TIMEOUT_S = 10.0
@@ -59,7 +59,7 @@ def forget_renewals(chosen: Settings) -> str:
     With the mark, a later installation would take a new, empty store for a restored copy, and stop all grants.
     """
     run_dir = Path(chosen.paths.run_dir)
-    copies = [run_dir / mark.FILE, Path(chosen.paths.state_dir, mark.FILE)]
+    copies = [run_dir / renewal_mark.FILE, Path(chosen.paths.state_dir, renewal_mark.FILE)]
     if not any(map(os.path.lexists, copies)):
         return ""
     terms = settings_terms.read(run_dir)

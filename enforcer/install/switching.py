@@ -18,11 +18,11 @@ from enforcer.install import seal
 from enforcer.install.pair.services import Runner
 from enforcer.linux.files import reserve, tmpfs
 from enforcer.linux.switch import OFF
+from enforcer.model.default_paths import DETACHED
 from enforcer.model.findings import format_names
-from enforcer.model.places import DETACHED
-from enforcer.node.files import read_heartbeat, withdraw_promises
 from enforcer.node.no_gate import DISARMED
 from enforcer.node.removals import read_removals
+from enforcer.node.run_files import read_heartbeat, withdraw_promises
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.util.errors import EnforcerError

@@ -19,21 +19,21 @@ from typing import TYPE_CHECKING
 
 from enforcer import settings
 from enforcer.keeper import gate_report
-from enforcer.keeper.counting import BootCounter
+from enforcer.keeper.boot_counter import BootCounter
+from enforcer.keeper.daemon_monitor import DaemonMonitor
 from enforcer.keeper.in_force import KeeperStatePublisher, end_promises, renew_s, settle_keeper_terms
-from enforcer.keeper.progress import DaemonMonitor
-from enforcer.keeper.revoker import RevokerMonitor, kill_if_hung
-from enforcer.keeper.watchdog_hold import WatchdogController
+from enforcer.keeper.revoker_monitor import RevokerMonitor, kill_if_hung
+from enforcer.keeper.watchdog_control import WatchdogController
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
 from enforcer.linux.files.small_file import content
 from enforcer.linux.processes import hangup, priority
 from enforcer.model.guarantee import FencingTiers
 from enforcer.node import guarantee_offer
-from enforcer.node.files import write_deadline
 from enforcer.node.former_names import former_names
 from enforcer.node.identity import forget_session, holder, node_name, write_session
 from enforcer.node.machine import Machine
+from enforcer.node.run_files import write_deadline
 from enforcer.node.session import SessionFacts
 from enforcer.settings import Settings, StoreKind, membership
 from enforcer.settings import terms as settings_terms
@@ -196,8 +196,8 @@ class Keeper:
             api = KubernetesApi(self._store_access)
             return api, KubernetesSession(api, store, self._holder, self._run_dir, state_dir)
         from enforcer.stores.etcd.connection.access import EtcdAccess
-        from enforcer.stores.etcd.same_cluster import VerifyingClient
         from enforcer.stores.etcd.session import EtcdSession
+        from enforcer.stores.etcd.verifying_client import VerifyingClient
 
         access, ttl_s = EtcdAccess(self._store_access, self._holder.node), int(store.deadlines().ttl_s)
         same = VerifyingClient(access, state_dir, store.cluster, self._holder.node)

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from enforcer.linux.processes import run
-from enforcer.model.places import DETACHED
-from enforcer.node.files import read_deadline
+from enforcer.model.default_paths import DETACHED
+from enforcer.node.run_files import read_deadline
 from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings, StoreKind
 

@@ -17,9 +17,9 @@ from pathlib import Path
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.deadlines import Deadlines
 from enforcer.node import boot_terms
-from enforcer.node.files import read_deadline
 from enforcer.node.identity import forget_session, withdraw_promises
 from enforcer.node.keeper_state import FILE, KeeperState, last_ttl_s, read_state, write_state
+from enforcer.node.run_files import read_deadline
 from enforcer.settings import Settings, StoreKind
 from enforcer.settings import terms as settings_terms
 from enforcer.settings.changes import KEEPER, after_reload, differing_names, values

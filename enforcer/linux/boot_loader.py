@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer.linux import distribution, kernel_line
+from enforcer.linux import distribution, kernel_cmdline
 from enforcer.linux.distribution import ROOT, read_text_or_empty
-from enforcer.linux.kernel_line import has_bpf, read_cmdline
+from enforcer.linux.kernel_cmdline import has_bpf, read_cmdline
 
 _LOADER_INFO = "sys/firmware/efi/efivars/LoaderInfo-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f"
 _PARTITIONS = ("efi", "boot", "boot/efi")  # where the Boot Loader Specification has its entries
@@ -70,10 +70,10 @@ def plan_change(active: str, top: Path = ROOT) -> BootOptionChange:
                 option, obstacle=f"{typed} is in no boot entry, so this boot may lack a module; {advice}"
             )
         if not all(command.isprintable() for command in found.commands):
-            raise kernel_line.ManualChangeNeeded(
+            raise kernel_cmdline.ManualChangeNeeded(
                 f"the files of {found.loader} have names or options that cannot be printed"
             )
-    except kernel_line.ManualChangeNeeded as why:
+    except kernel_cmdline.ManualChangeNeeded as why:
         return BootOptionChange(option, obstacle=f"add {option} to the kernel command line by hand and reboot: {why}")
     return found
 
@@ -88,9 +88,9 @@ class _BootSystem:
         """Detect the boot loader and plan the change for it. Raises ManualChangeNeeded."""
         top = self._root
         if any(_exists(top / mark) for mark in _OTHER_TOOLS):
-            raise kernel_line.ManualChangeNeeded("ostree or kernelstub writes the boot entries")
+            raise kernel_cmdline.ManualChangeNeeded("ostree or kernelstub writes the boot entries")
         if self._is_refind():
-            raise kernel_line.ManualChangeNeeded(f"rEFInd takes the options from {top / _REFIND}")
+            raise kernel_cmdline.ManualChangeNeeded(f"rEFInd takes the options from {top / _REFIND}")
         if read_cmdline(top / "etc/kernel/proxmox-boot-uuids"):
             return self._plan_proxmox()
         suse = distribution.read_variables(top / "etc/sysconfig/bootloader").get("LOADER_TYPE")
@@ -104,7 +104,7 @@ class _BootSystem:
         if self._find_program("grubby") and by_entries != "false":
             return self._plan_grubby()
         if by_entries == "true" and distribution.read(top).family == "fedora":  # grub2-mkconfig would not reach them
-            raise kernel_line.ManualChangeNeeded("grubby is missing; dnf install grubby, and ask again")
+            raise kernel_cmdline.ManualChangeNeeded("grubby is missing; dnf install grubby, and ask again")
         return self._plan_grub()
 
     def _find_program(self, program: str) -> Path | None:
@@ -166,12 +166,12 @@ class _BootSystem:
         refresh = ("proxmox-boot-tool refresh",)
         if self._is_systemd_boot():
             name = "proxmox-boot-tool with systemd-boot"
-            is_set = has_bpf(next(iter(kernel_line.read_lines(self._cmdline).values()), ""))
+            is_set = has_bpf(next(iter(kernel_cmdline.read_lines(self._cmdline).values()), ""))
             edits = [self._cmdline_command()]
         else:
             name, files = "proxmox-boot-tool with GRUB", self._grub_files(drop_ins=True)
-            is_set = has_bpf(kernel_line.read_grub_cmdline(files))
-            edits = [] if is_set else list(kernel_line.grub_commands(files, self._option))
+            is_set = has_bpf(kernel_cmdline.read_grub_cmdline(files))
+            edits = [] if is_set else list(kernel_cmdline.grub_commands(files, self._option))
         return BootOptionChange(self._option, name, refresh if is_set else (*edits, *refresh), is_set)
 
     def _plan_grubby(self) -> BootOptionChange:
@@ -199,12 +199,12 @@ class _BootSystem:
 
     def _plan_systemd_boot(self) -> BootOptionChange:
         own = self._own_entries()
-        edits = [kernel_line.set_option_command(entry, self._option, "options") for entry in own]
+        edits = [kernel_cmdline.set_option_command(entry, self._option, "options") for entry in own]
         if own:
             return self._plan_with_cmdline("systemd-boot", edits, done=_all_have_bpf(own))
         # A unified kernel image holds its command line, so it must be made again.
         if not (again := tuple(self._kernel_install_commands())):
-            raise kernel_line.ManualChangeNeeded("no entry of systemd-boot and no kernel was found")
+            raise kernel_cmdline.ManualChangeNeeded("no entry of systemd-boot and no kernel was found")
         if has_bpf(read_cmdline(self._cmdline)):
             return BootOptionChange(self._option, "systemd-boot", (" && ".join(again),), is_set=True)
         return BootOptionChange(self._option, "systemd-boot", (self._cmdline_command(), *again))
@@ -227,17 +227,17 @@ class _BootSystem:
         A new file gets the options of the stored entries too, because the option alone would not boot.
         """
         if read_cmdline(self._cmdline):
-            return kernel_line.set_option_command(self._cmdline, self._option)
+            return kernel_cmdline.set_option_command(self._cmdline, self._option)
         if _exists(self._cmdline) and not os.access(self._cmdline, os.R_OK):
-            raise kernel_line.ManualChangeNeeded(f"only root may read {self._cmdline}")
+            raise kernel_cmdline.ManualChangeNeeded(f"only root may read {self._cmdline}")
         words = read_cmdline(self._root / "usr/lib/kernel/cmdline").split() or self._persistent_options()
         if not (kept := [word for word in words if not word.startswith(_NOT_COPIED)]):
             why = f"write the options of every boot to {self._cmdline}, and ask again"
-            raise kernel_line.ManualChangeNeeded(
+            raise kernel_cmdline.ManualChangeNeeded(
                 f"no boot entry tells which options were typed for this boot only; {why}"
             )
         kept.insert([*kept, "--"].index("--"), self._option)
-        return kernel_line.create_file_command(self._cmdline, " ".join(kept))
+        return kernel_cmdline.create_file_command(self._cmdline, " ".join(kept))
 
     def _persistent_options(self) -> list[str]:
         """Return the options of the stored entry that is most like this boot, or none.
@@ -258,12 +258,12 @@ class _BootSystem:
             files = self._grub_files(
                 drop_ins=bool(update_grub or (program and "default/grub.d" in read_text_or_empty(program)))
             )
-            first = next(iter(kernel_line.read_lines(menu, "linux(?:efi|16)?").values()), "")
-            if has_bpf(first) and has_bpf(kernel_line.read_grub_cmdline(files)):
+            first = next(iter(kernel_cmdline.read_lines(menu, "linux(?:efi|16)?").values()), "")
+            if has_bpf(first) and has_bpf(kernel_cmdline.read_grub_cmdline(files)):
                 return BootOptionChange(self._option, "GRUB", is_set=True)
             refresh = "update-grub" if update_grub else shlex.join([f"{name}-mkconfig", "-o", str(menu)])
-            return BootOptionChange(self._option, "GRUB", (*kernel_line.grub_commands(files, self._option), refresh))
-        raise kernel_line.ManualChangeNeeded("neither GRUB nor systemd-boot was found")
+            return BootOptionChange(self._option, "GRUB", (*kernel_cmdline.grub_commands(files, self._option), refresh))
+        raise kernel_cmdline.ManualChangeNeeded("neither GRUB nor systemd-boot was found")
 
     def _grub_files(self, *, drop_ins: bool) -> list[Path]:
         """List GRUB's settings in the order in which it reads them.
@@ -272,7 +272,7 @@ class _BootSystem:
         """
         main = self._root / "etc/default/grub"
         if _exists(main) and not os.access(main, os.R_OK):
-            raise kernel_line.ManualChangeNeeded(f"only root may read {main}")
+            raise kernel_cmdline.ManualChangeNeeded(f"only root may read {main}")
         if not drop_ins:
             return [main]
         ours = self._root / "etc/default/grub.d/zz-mount-enforcer.cfg"

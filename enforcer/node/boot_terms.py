@@ -26,7 +26,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.linux.files import atomic_file
-from enforcer.node import files, former_names, guarantee_offer, machine
+from enforcer.node import former_names, guarantee_offer, machine, run_files
 from enforcer.node.identity import boot_id
 from enforcer.node.keeper_state import read_state
 from enforcer.settings import Settings, membership
@@ -51,7 +51,9 @@ log = logging.getLogger(__name__)
 def are_binding(run_dir: Path, terms: Settings) -> bool:
     """Return True if a lease may depend on the terms."""
     try:
-        return may_hold_leases(run_dir, terms.store) or bool(files.read_promises(run_dir) or files.read_resets(run_dir))
+        return may_hold_leases(run_dir, terms.store) or bool(
+            run_files.read_promises(run_dir) or run_files.read_resets(run_dir)
+        )
     except (OSError, ValueError):
         return True
 
@@ -104,11 +106,11 @@ def settle_daemon_terms(chosen: Settings, *, in_rosters: bool = False) -> Settin
 def _terms_of_running_programs(wanted: Settings) -> Settings | None:
     """Gather the terms from the files of programs that have written none, as those before 0.5.0."""
     run_dir = Path(wanted.paths.run_dir)
-    if not any(os.path.lexists(run_dir / name) for name in (files.DEADLINE, membership.FILE)):
+    if not any(os.path.lexists(run_dir / name) for name in (run_files.DEADLINE, membership.FILE)):
         return None  # no store has answered in this boot
     found = wanted
     with contextlib.suppress(*UNREADABLE):
-        if files.read_promises(run_dir) and (deadline := files.read_deadline(run_dir)):
+        if run_files.read_promises(run_dir) and (deadline := run_files.read_deadline(run_dir)):
             found = with_values(found, {"lost.cut": deadline.cut_s, "lost.hypervisor_pauses": "no"})
     with contextlib.suppress(*UNREADABLE):
         found = with_values(found, read_state(run_dir).settings)

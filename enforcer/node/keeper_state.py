@@ -15,8 +15,8 @@ from pathlib import Path
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.small_file import content
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.node.files import read_deadline
 from enforcer.node.identity import read_session
+from enforcer.node.run_files import read_deadline
 from enforcer.util.clock import boot_ns
 
 FILE = "keeper.json"

@@ -7,7 +7,7 @@ import contextlib
 from pathlib import Path
 
 from enforcer.linux.files import file_lock
-from enforcer.model.places import DETACHED
+from enforcer.model.default_paths import DETACHED
 
 DISARMED = "disarmed"  # enforcer off has seen that no use needs the watchdog
 PUBLISH_LOCK = "telling.lock"  # held while the keeper's helper publishes that the gate is gone

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from enforcer.linux.files import reserve
 from enforcer.linux.files.late_writes import LateWrites
-from enforcer.node.files import write
+from enforcer.node.run_files import write
 
 REMOVED = "removed"  # a folder of the run directory
 

@@ -28,9 +28,9 @@ def run(program: str, serve: Callable[[], None]) -> int:
         with quiet_interrupt():
             import logging
 
-            from enforcer.linux.files import room
+            from enforcer.linux.files import disk_space
         logging.basicConfig(level=logging.INFO, format=f"{program}: %(message)s", stream=sys.stderr)
-        room.install_log_filter()
+        disk_space.install_log_filter()
         serve()
     except KeyboardInterrupt:
         return INTERRUPTED
@@ -41,7 +41,7 @@ def run(program: str, serve: Callable[[], None]) -> int:
         return int(error.exit_code)
     except OSError as error:
         sys.stderr.write(f"{program}: {error}\n")
-        room.wait_for_space_in_unit(error)
+        disk_space.wait_for_space_in_unit(error)
         return int(Exit.FAILURE)
     return Exit.OK
 

@@ -27,10 +27,10 @@ from pathlib import Path
 from enforcer.linux.files import fs_shutdown
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.linux.presence import exists
-from enforcer.node import files, groups, removals
-from enforcer.node.files import HEARTBEAT_NS, KeeperDeadline, Promise, RevokerHeartbeat
-from enforcer.node.named import NAMED, read_named
+from enforcer.node import cgroups, removals, run_files
+from enforcer.node.named_lease_file import NAMED, read_named
 from enforcer.node.removals import Kind, Removal
+from enforcer.node.run_files import HEARTBEAT_NS, KeeperDeadline, Promise, RevokerHeartbeat
 from enforcer.revoker.controls import Controls
 from enforcer.revoker.ways import Way, way_of
 from enforcer.util.clock import boot_ns
@@ -102,7 +102,7 @@ class Revoker:
         self._wanted: set[str] = set()  # the disks that are promised now
         self._luns: dict[str, tuple[str, ...]] = {}  # by disk, as they were promised last
         self._file_stamps: dict[str, tuple[int, int, int]] = {}
-        before = files.read_heartbeat(run_dir)  # of the one before us in this boot
+        before = run_files.read_heartbeat(run_dir)  # of the one before us in this boot
         # disk -> when it was last seen to be silent
         self._cut: dict[str, int] = dict.fromkeys(before.cut, 0) if before is not None else {}
         self._confirmed_ns = self._beat_ns = 0
@@ -178,12 +178,12 @@ class Revoker:
 
     def _refresh(self) -> None:
         # what cannot be read ends the turn without a sign of life, and what was told last holds
-        if stamp := self._stamp_if_changed(files.DEADLINE):
-            self._deadline = files.read_deadline(self._run_dir)
-            self._file_stamps[files.DEADLINE] = stamp
-        if stamp := self._stamp_if_changed(files.PROMISED):
-            self._promises = files.read_promises(self._run_dir)
-            self._file_stamps[files.PROMISED] = stamp
+        if stamp := self._stamp_if_changed(run_files.DEADLINE):
+            self._deadline = run_files.read_deadline(self._run_dir)
+            self._file_stamps[run_files.DEADLINE] = stamp
+        if stamp := self._stamp_if_changed(run_files.PROMISED):
+            self._promises = run_files.read_promises(self._run_dir)
+            self._file_stamps[run_files.PROMISED] = stamp
             self._refresh_luns()
         if stamp := self._stamp_if_changed(NAMED):
             promised = {Path(lease.group): lease.name for lease in read_named(self._run_dir) if lease.promised}
@@ -234,7 +234,7 @@ class Revoker:
             cut = tuple(sorted(self._cut))
             fields = self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown
             beat = RevokerHeartbeat(*fields, ends_groups=True, removes=True)
-            files.write_heartbeat(self._run_dir, beat)
+            run_files.write_heartbeat(self._run_dir, beat)
         except OSError as error:
             log.error("no sign of life could be given: %s", error)
 
@@ -250,11 +250,11 @@ class Revoker:
         Raises TimeoutError if the time is over.
         """
         for group in ending:
-            groups.mark_lost(group)
+            cgroups.mark_lost(group)
             with contextlib.suppress(OSError):
-                groups.kill(group)
+                cgroups.kill(group)
         until_s = time.monotonic() + (end_ns - boot_ns()) / 1e9
-        if left := [group.name for group in ending if not groups.kill_until_gone(group, until_s)]:
+        if left := [group.name for group in ending if not cgroups.kill_until_gone(group, until_s)]:
             raise TimeoutError(f"{' '.join(left)} did not end")
 
     def _await_commands(self, ended: threading.Event, end_ns: int) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.linux.files import atomic_file
-from enforcer.model.places import SETTINGS_FILE
+from enforcer.model.default_paths import SETTINGS_FILE
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import TomlTable
 from enforcer.settings import membership, unused

@@ -6,7 +6,7 @@ Nodes of two clusters do not see each other's leases. So settings that name anot
 and the cut belong to the old store, so all three stay together.
 
 The memory has a copy in the run directory, which is read first. It covers a full or damaged state directory until the
-next boot. ``stores/etcd/same_cluster.py`` adds the check that the endpoints still lead to the same etcd.
+next boot. ``stores/etcd/verifying_client.py`` adds the check that the endpoints still lead to the same etcd.
 """
 
 from __future__ import annotations

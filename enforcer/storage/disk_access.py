@@ -29,8 +29,8 @@ from typing import Any, NamedTuple, TypeVar
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.ioctl import ioctl_once
 from enforcer.linux.processes.run import run
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.request_clock import during, wait_s
 from enforcer.storage import gate_questions, sources
 from enforcer.storage.nodes import devname, number_of

@@ -63,7 +63,7 @@ class NodeLiveness:
     fenced: AbstractSet[tuple[str, str]] = frozenset()  # (node name, boot id) of each fencing fact
     gone: AbstractSet[tuple[str, str]] = frozenset()  # those whose session has been gone for m (Absences)
     silenced: AbstractSet[tuple[str, str]] = frozenset()  # fencing facts about what they promised to silence alone
-    steady_contact: bool = True  # False: the reader was away itself, or has just started (``attendance.py``)
+    steady_contact: bool = True  # False: the reader was away itself, or has just started (``contact.py``)
 
     @property
     def barred(self) -> AbstractSet[tuple[str, str]]:

@@ -16,11 +16,11 @@ from pathlib import Path
 
 from enforcer.storage.mounts import Mount
 from enforcer.umount import planner
-from enforcer.umount.carry_out import PlanExecutor, find_mount, leave_directory
+from enforcer.umount.executor import PlanExecutor, find_mount, leave_directory
 from enforcer.umount.planner import MountSnapshot, UmountOptions
-from enforcer.umount.users.answer import pids_of
 from enforcer.umount.users.namespaces import read_all
 from enforcer.umount.users.subject import NamespaceMounts
+from enforcer.umount.users.use_report import pids_of
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import to_json
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Scans the stacks of this node for ``release.py``: their layers, and who else needs them."""
+"""Scans the stacks of this node for ``release_planner.py``: their layers, and who else needs them."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from enforcer.storage.mounts import Mount
 from enforcer.storage.stack_commands import CommandWords
 from enforcer.storage.usage.running_stacks import device_path, find_stacked_driver, map_name
 from enforcer.umount.planner import MountSnapshot, describe_use
-from enforcer.umount.release import ZfsPool, name_of
+from enforcer.umount.release_planner import ZfsPool, name_of
 from enforcer.umount.units import mount_unit
-from enforcer.umount.users import answer, managers, stack
+from enforcer.umount.users import managers, stack, use_report
 from enforcer.umount.users.subject import devices_of
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal, from_bytes
@@ -185,7 +185,7 @@ class NodeStacks:
         return True
 
     def _openers(self, device: Device) -> Iterator[str]:
-        owners, kernel = answer.openers(device.dev, self._scene.mounts, self._scene.pids, self._root)
+        owners, kernel = use_report.openers(device.dev, self._scene.mounts, self._scene.pids, self._root)
         yield from (f"is open in {describe_use(each)}" for each in owners)
         yield from (f"is in use: {each}" for each in kernel)
 

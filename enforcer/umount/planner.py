@@ -15,18 +15,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.storage.mounts import Mount
-from enforcer.umount import guests, never, places, unit_facts
+from enforcer.umount import guests, protected_units, unit_facts
+from enforcer.umount import target_mounts as places
 from enforcer.umount.guests import Guest
 from enforcer.umount.plan import ClusterResource, ResourceStop, UmountPlan, UmountStep, shown
 from enforcer.umount.unit_facts import Unit
 from enforcer.umount.units import USES, UnitStops, mount_unit
-from enforcer.umount.users import answer as answers
 from enforcer.umount.users import kernel_uses, managers
-from enforcer.umount.users.answer import OwnerUse, UseReport
+from enforcer.umount.users import use_report as answers
 from enforcer.umount.users.lookup import read, real_path
 from enforcer.umount.users.owners import Owner, OwnerKind, owner
 from enforcer.umount.users.processes import ProcessScanner, ScanTarget
 from enforcer.umount.users.subject import NamespaceMounts, UseSubject, devices_of, expand
+from enforcer.umount.users.use_report import OwnerUse, UseReport
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal, from_bytes
 
@@ -70,7 +71,7 @@ def make(tops: tuple[Mount, ...], snapshot: MountSnapshot, umount_options: Umoun
     """
     ending = places.with_those_below(tops, snapshot.mounts.own)
     answer, users = _uses(ending, snapshot)
-    caller_owners = never.caller_owners(snapshot.root / "proc", snapshot.caller)
+    caller_owners = protected_units.caller_owners(snapshot.root / "proc", snapshot.caller)
     found, unknown = _guests(users, ending, snapshot, caller_owners)
     blockers = [*_non_unit_blockers([use for use in users if use.owner not in found], caller_owners), *unknown]
     cluster = _ClusterResources(snapshot, ending)
@@ -92,8 +93,8 @@ def make(tops: tuple[Mount, ...], snapshot: MountSnapshot, umount_options: Umoun
     except EnforcerError as error:
         blockers.append(f"{error}{f' ({error.hint})' if error.hint else ''}")
     blockers += [f"{each} uses it, but {each.problem}" for each in direct if each.problem]
-    hosts = sorted(each.unit for each in stop.left if never.hosts_guests(each.unit))
-    blockers += [f"Pacemaker would stop {for_terminal(each)}, but {never.TAKES_GUESTS}" for each in hosts]
+    hosts = sorted(each.unit for each in stop.left if protected_units.hosts_guests(each.unit))
+    blockers += [f"Pacemaker would stop {for_terminal(each)}, but {protected_units.TAKES_GUESTS}" for each in hosts]
     staying = {*_resources_of(users, snapshot.root / "proc")} - {each.id for each in stop.left}
     if not staying and any(not each.mounts and not each.unit for each in stop.left):
         using.pop(_AGENTS, None)
@@ -192,7 +193,7 @@ class _ClusterResources:
         """Return why systemd must not be asked to stop a unit, or ""."""
         if unit in self._units:
             return f"Pacemaker manages it, as {from_bytes(os.fsencode(self._units[unit]))}"
-        return never.protection_reason(unit)
+        return protected_units.protection_reason(unit)
 
 
 def _uses(ending: Collection[Mount], snapshot: MountSnapshot) -> tuple[UseReport, list[OwnerUse]]:

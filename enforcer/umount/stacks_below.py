@@ -13,12 +13,13 @@ from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mounts import Mount
 from enforcer.storage.usage.running_stacks import device_path
-from enforcer.umount import places, release
-from enforcer.umount.carry_out import run_command
+from enforcer.umount import release_planner
+from enforcer.umount import target_mounts as places
+from enforcer.umount.executor import run_command
 from enforcer.umount.node_stacks import DaemonSnapshot, NodeStacks, zfs_pool_of
 from enforcer.umount.plan import ReleasePlan, shown
 from enforcer.umount.planner import MountSnapshot
-from enforcer.umount.releasing import ReleaseExecutor, ReleaseResult
+from enforcer.umount.release_executor import ReleaseExecutor, ReleaseResult
 from enforcer.umount.users import managers
 from enforcer.umount.users.subject import UseSubject, devices_of
 from enforcer.util.errors import EnforcerError
@@ -117,7 +118,7 @@ class StacksBelow:
             daemon_snapshot, scene, ending, DiskAccess(root=scene.root), lambda x: managers.output(x, _PACEMAKER_S)
         )
         pools = [*node.zfs_pools([*dict.fromkeys(filter(None, map(zfs_pool_of, below.mounts)))])]
-        return release.plan(tops, pools, node, self._within_s)
+        return release_planner.plan(tops, pools, node, self._within_s)
 
     def note_lines(self) -> None:
         """Have the daemon note the layers while they run.
@@ -149,7 +150,7 @@ class StacksBelow:
     def later_commands(self, planned: ReleasePlan) -> Iterator[str]:
         """Yield the commands that carry out a release after an umount without it."""
         for mount in self._filesystems():
-            if (top := self._top(mount)) and release.name_of(top) in planned.stopped:
+            if (top := self._top(mount)) and release_planner.name_of(top) in planned.stopped:
                 yield self._command(mount)
         yield from (shown(step.command) for step in planned.steps if step.command[0] == "zpool")
 

@@ -20,7 +20,7 @@ from enforcer.cli.arguments import parser
 from enforcer.daemon.devices.guard.guarded_swap import GuardedSwap
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.mounts.mount_memory import MountMemory
-from enforcer.daemon.prepare import memory
+from enforcer.daemon.prepare import state_file
 from enforcer.daemon.prepare.run import Undo
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId, UseKind
@@ -29,9 +29,9 @@ from enforcer.model.intent import Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import Claim, Granted, Handover, HeldLease, Holder, Lease, Liveness
 from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.mounted import GuardedMount, MountedBy
-from enforcer.node import files as lost
 from enforcer.node import identity
-from enforcer.node.named import NamedLeaseEntry, read_named, write_named
+from enforcer.node import run_files as lost
+from enforcer.node.named_lease_file import NamedLeaseEntry, read_named, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.policy.parse import load as load_policy
 from enforcer.stores.interface import LeaseStore, ObservesUses
@@ -156,8 +156,8 @@ def write_run(place: Path) -> None:
     )
     MountMemory(place / "mounts.json", "boot-1").save(MOUNTS)
     undos = (Undo("unit a.service", ("systemctl", "stop", "--", "a.service"), 30.0, True),)
-    kept = memory.SavedRun("san", "/srv/db", True, (DevNum(8, 17),), ("unit a.service", "lvm data/db"), undos)
-    memory.write(place / memory.FILE, [kept])
+    kept = state_file.SavedRun("san", "/srv/db", True, (DevNum(8, 17),), ("unit a.service", "lvm data/db"), undos)
+    state_file.write(place / state_file.FILE, [kept])
     ReservedLuns(["wwn-*"], place, "boot-1").record_in_this_boot("wwn-a")
     swap = GuardedSwap(lambda _dev: True, place)
     swap.was_guarded(DevNum(8, 18))
@@ -177,7 +177,7 @@ def read_run(place: Path) -> Any:
         "beat": lost.read_heartbeat(place),
         "named": read_named(place),
         "mounts": MountMemory(place / "mounts.json", "boot-1").load(),
-        "prepared": memory.read(place / memory.FILE),
+        "prepared": state_file.read(place / state_file.FILE),
         "reserved": {lun: reserved.may_be_ours(lun) for lun in ("wwn-a", "wwn-b")},
         "guarded swap": {str(dev): swap.was_guarded(dev) for dev in (DevNum(8, 18), DevNum(8, 19))},
     }

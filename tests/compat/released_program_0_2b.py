@@ -16,21 +16,21 @@ from released_program_0_2 import holder, lease, mounts, plain
 from enforcer.daemon.base import lock
 from enforcer.daemon.hotplug import multipathd
 from enforcer.daemon.reservations.map_paths import MapPaths
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Holder
-from enforcer.node import files as lost
+from enforcer.node import run_files as lost
 from enforcer.node.machine import Machine
 from enforcer.node.removals import read_removals
 from enforcer.storage.identity.map_memory import MapMemory
 from enforcer.storage.identity.stack import DeviceLayer, LayerKind
-from enforcer.stores.etcd.same_cluster import VerifyingClient
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.external.retired import RetiredNodes
 from enforcer.stores.interface import LeaseStore
-from enforcer.stores.kubernetes.mark import read_mark
 from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, NodeSession, StoreState
+from enforcer.stores.kubernetes.renewal_mark import read_mark
 from enforcer.stores.rosters import HasRosters
 
 __all__ = ["holder", "lease", "mounts", "plain"]

@@ -19,8 +19,8 @@ from released_program_0_2b import CLEAN
 from enforcer.daemon.leases.release.release_notices import entry_in_notes
 from enforcer.health.peers import peers_from_records
 from enforcer.model.disks.volumes import WISHES
-from enforcer.node.files import read_armed
 from enforcer.node.keeper_state import read_state
+from enforcer.node.run_files import read_armed
 from enforcer.policy.parse import load as load_policy
 from enforcer.settings import Settings, membership
 from enforcer.settings import load as load_settings

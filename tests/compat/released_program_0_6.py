@@ -17,23 +17,23 @@ from released_program_0_5 import ASKING, CLEAN, SETTINGS, rules, settings
 
 from enforcer.audit import inbox
 from enforcer.boot.fstab import layers
-from enforcer.boot.hold import listing, plan
+from enforcer.boot.hold import hold_list, plan
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.reporting.earlier_runs import used_numbers
 from enforcer.daemon.reservations.comparison import KeyComparison
 from enforcer.daemon.reservations.hidden_paths import HiddenPaths, luns_with_hidden_paths
 from enforcer.daemon.usage.replica_flags import ReplicaFlags
 from enforcer.linux.switch import is_off
+from enforcer.model.default_paths import DETACHED
 from enforcer.model.disks.disk_facts import MOVED
-from enforcer.model.places import DETACHED
-from enforcer.node import files as lost
 from enforcer.node import former_names, guarantee_offer
+from enforcer.node import run_files as lost
 from enforcer.node.no_gate import DISARMED
 from enforcer.storage.reservations.missed_keys import MissedKeys
 from enforcer.stores.interface import LeaseStore
-from enforcer.stores.kubernetes.looks import _FullSnapshot
 from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import NodeSession
+from enforcer.stores.kubernetes.snapshots import _FullSnapshot
 
 __all__ = [
     "ASKING", "CLEAN", "SETTINGS", "arguments", "exit_codes", "holder", "lease", "mounts", "plain", "rules", "run",
@@ -48,10 +48,10 @@ BOOT = "boot-of-node-1"
 RUN, STATE, INBOX = "run/enforcer", "state", "log"  # below the root of the sample node
 GUESTS_LUN = "scsi-QEMU_disk/1"
 PLACES = (  # of devices, for the hold's verdicts
-    listing.DeviceKeys("3600140510000000000000000000000a1/0/fc"),
-    listing.DeviceKeys("3600140510000000000000000000000a2/1/fc"),
-    listing.DeviceKeys("3600140510000000000000000000000a1/0/fc", "0b7e4a52-6c1d-4f3e-9a80-5d2c7e1f4b36"),
-    listing.DeviceKeys("ACME_LOCAL_1/0/ata"),
+    hold_list.DeviceKeys("3600140510000000000000000000000a1/0/fc"),
+    hold_list.DeviceKeys("3600140510000000000000000000000a2/1/fc"),
+    hold_list.DeviceKeys("3600140510000000000000000000000a1/0/fc", "0b7e4a52-6c1d-4f3e-9a80-5d2c7e1f4b36"),
+    hold_list.DeviceKeys("ACME_LOCAL_1/0/ata"),
 )
 
 
@@ -80,7 +80,7 @@ def comparison(run_dir: Path) -> KeyComparison:
 
 
 def _hold(root: Path) -> dict[str, object]:
-    held, stored = listing.parse((root / listing.LIST).read_text()), layers.read_file(root)
+    held, stored = hold_list.parse((root / hold_list.LIST).read_text()), layers.read_file(root)
     return {
         "list": held,
         "verdicts": [held.verdict(place) for place in PLACES],

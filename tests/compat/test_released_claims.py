@@ -10,7 +10,7 @@ import sys
 import pytest
 from released_versions import V0_6, unpacked
 
-from enforcer.daemon.claims.stored import ClaimFile, ClaimFileOwner, StoredClaims
+from enforcer.daemon.claims.claim_file import ClaimFile, ClaimFileOwner, StoredClaims
 from enforcer.model.disks.disk_claims import ClaimKind
 from enforcer.model.disks.disk_facts import PublishedFacts
 

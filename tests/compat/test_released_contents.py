@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from released_versions import V0_6, unpacked
 
-from enforcer.daemon.contents.stored import ComparisonFile
+from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.disk_content import ENTRY, DiskContent, contents_in
 from enforcer.model.disks.disk_facts import DiskFacts, PublishedFacts

@@ -45,10 +45,10 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder
 from enforcer.node import boot_terms
-from enforcer.node import files as lost
+from enforcer.node import run_files as lost
 from enforcer.node.identity import read_session, read_tiers
-from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.etcd.session import SessionFacts
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.external.store import ExternalStore
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.sqlite import SqliteStore

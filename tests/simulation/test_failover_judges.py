@@ -8,7 +8,7 @@ import pytest
 from lab_site import TTL_S, away, hold
 
 from enforcer.kernel import abi
-from enforcer.node import files
+from enforcer.node import run_files
 from enforcer.util.clock import boot_ns
 from tools.simulation import plans, runs
 from tools.simulation.conditions import Conditions, Fault
@@ -79,7 +79,7 @@ def test_a_new_lease_must_promise_what_the_settings_say():
     def breaks(site):
         run_dir = site.nodes[0].boot.host.root / "run"
         site.nodes[0].boot.users.spawn(
-            lambda: files.write_heartbeat(run_dir, files.RevokerHeartbeat(boot_ns() + 10**12, 0, unable="no"))
+            lambda: run_files.write_heartbeat(run_dir, run_files.RevokerHeartbeat(boot_ns() + 10**12, 0, unable="no"))
         )
         site.judges.warning = lambda *_: None  # it would complain first
         hold_drill(site, Drill("move"))

@@ -16,7 +16,7 @@ from lab_kubernetes import KubernetesCluster
 from lab_sanlock import Disk, SanlockHosts
 from lab_tls import Secured, secured
 
-from enforcer.stores.etcd import board as etcd_board
+from enforcer.stores.etcd import conflict_board as etcd_board
 from enforcer.stores.etcd import rosters as etcd_rosters
 from enforcer.stores.etcd import session as etcd_session
 from enforcer.stores.etcd import store as etcd_store

@@ -24,7 +24,7 @@ from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.shared_writers import SharedWriters
 from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.requests.stages import resolver
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.storage.usage import kubelet_mounts
 from enforcer.stores.kubernetes.workloads.pods import PodLookup
 

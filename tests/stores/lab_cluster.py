@@ -26,7 +26,7 @@ from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Denied, Granted, Guarantee, Holder
 from enforcer.node import former_names as node_former_names
 from enforcer.settings import StoreSettings
-from enforcer.stores.attendance import ContactTracker
+from enforcer.stores.contact import ContactTracker
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdClient
 from enforcer.stores.etcd.session import EtcdSession

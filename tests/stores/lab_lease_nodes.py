@@ -16,9 +16,9 @@ from urllib.parse import urlsplit
 from lab_waiting import LONG_S
 
 from enforcer.frontend.control_client import ControlClient
-from enforcer.node import groups
-from enforcer.node.files import revoker_problem
-from enforcer.node.named import read_named
+from enforcer.node import cgroups
+from enforcer.node.named_lease_file import read_named
+from enforcer.node.run_files import revoker_problem
 from enforcer.util.errors import EnforcerError
 from tools.lab import pace
 from tools.lab.servers.ports import free_ports
@@ -162,4 +162,4 @@ class Node:
             process.kill()
             process.wait()
         for named in read_named(self.where / "run"):
-            assert not named.group or groups.kill_until_gone(Path(named.group), time.monotonic() + LONG_S)
+            assert not named.group or cgroups.kill_until_gone(Path(named.group), time.monotonic() + LONG_S)

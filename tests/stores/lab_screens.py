@@ -17,7 +17,7 @@ from lab_cluster import Node
 
 from enforcer.cli.main import main
 from enforcer.cluster.view import NoCluster
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.daemon.status.layers_verb import LayersVerb
 from enforcer.daemon.status.own_devices import OwnDevices

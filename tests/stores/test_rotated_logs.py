@@ -17,8 +17,8 @@ from lab_day import DAY, ONE, ROOT, answer, enforcer, later, records
 
 from enforcer.audit.log_file import LogFile
 from enforcer.audit.read.following import follow
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import LogReader
 from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 

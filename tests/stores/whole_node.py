@@ -26,8 +26,8 @@ from enforcer.kernel import abi
 from enforcer.node import identity, single_instance
 from enforcer.node.machine import Machine
 from enforcer.stores.etcd import joining
-from enforcer.stores.kubernetes import looks
-from enforcer.stores.kubernetes.nodes import standing
+from enforcer.stores.kubernetes import snapshots
+from enforcer.stores.kubernetes.nodes import readiness
 from enforcer.stores.sanlock import client
 from tools.rig import many_luns
 from tools.rig.deadlines import Deadlines
@@ -107,7 +107,7 @@ async def main(place: Path) -> None:
     client.SOCKET = sys.argv[2]  # those two take it for their default
     identity._BOOT_ID = place / "boot-id"
     server._uid = lambda _: 0
-    reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
+    reconcile.EVERY_S = snapshots.SWEEP_S = joining.ROUND_S = readiness.ROUND_S = ROUND_S
     # The keeper must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
     counting = duties.BootCounter

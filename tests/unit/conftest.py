@@ -39,7 +39,9 @@ def pytest_configure(config: pytest.Config) -> None:
 def recorded_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """List the commands that have recorded themselves. None may reach the audit log of this machine."""
     commands: list[str] = []
-    monkeypatch.setattr("enforcer.cli.recorded.record_command", lambda _settings, command, *_: commands.append(command))
+    monkeypatch.setattr(
+        "enforcer.cli.command_audit.record_command", lambda _settings, command, *_: commands.append(command)
+    )
     return commands
 
 

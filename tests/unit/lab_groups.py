@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lab_waiting import wait_for
 
-from enforcer.node import groups
+from enforcer.node import cgroups
 from enforcer.util.errors import EnforcerError
 
 #: Ignores SIGTERM, and has a grandchild that does so too, and that has left its session.
@@ -29,7 +29,7 @@ time.sleep(600)
 def make_group() -> Path:
     """A group below that of this process; skips the test where there can be none."""
     try:
-        group = groups.create_group(os.getpid())
+        group = cgroups.create_group(os.getpid())
     except EnforcerError as error:
         pytest.skip(str(error))
     if not (group / "cgroup.kill").exists():
@@ -42,7 +42,7 @@ def start_stubborn(group: Path, pids: Path) -> subprocess.Popen[bytes]:
     """Two processes in the group that only SIGKILL ends."""
     before = len(pids.read_text().splitlines()) if pids.exists() else 0
     command = [sys.executable, "-I", "-S", "-c", STUBBORN, str(pids)]
-    child = subprocess.Popen(command, preexec_fn=lambda: groups.enter(group))
+    child = subprocess.Popen(command, preexec_fn=lambda: cgroups.enter(group))
     wait_for(lambda: pids.exists() and pids.read_text().count("\n") == before + 2)
     return child
 

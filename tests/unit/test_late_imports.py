@@ -14,7 +14,7 @@ import pytest
 
 from enforcer.daemon import assembly, signals
 from enforcer.daemon.config import backends
-from enforcer.daemon.requests.stages import consent
+from enforcer.daemon.requests.stages import manager_stage
 from enforcer.keeper import duties
 from enforcer.revoker import serving
 from enforcer.settings import readers
@@ -27,7 +27,7 @@ ALLOWED = (
     duties.Keeper._make_session,
     duties.Keeper._keep_session,
     readers._read_codes,  # for the settings
-    consent.present_peers,  # only with Pacemaker's view, which has loaded that module
+    manager_stage.present_peers,  # only with Pacemaker's view, which has loaded that module
     managers.configured,  # a query for people
 )
 LOAD = """

@@ -170,7 +170,8 @@ main._stay_small(["http://192.0.2.1:2379"])
 from enforcer.keeper import duties
 """
 WITH_ETCD = (
-    "from enforcer.stores.etcd.connection import access; from enforcer.stores.etcd import same_cluster, session\n"
+    "from enforcer.stores.etcd.connection import access; "
+    "from enforcer.stores.etcd import verifying_client as same_cluster, session\n"
 )
 REVOKER = "import sys\nfrom enforcer import settings\nfrom enforcer.revoker import main, serving\n"
 HELD = """

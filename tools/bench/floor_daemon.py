@@ -34,8 +34,8 @@ from enforcer.storage.caches import BLKFLSBUF
 from enforcer.storage.commands.sending import scsi_in
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import label
-from enforcer.storage.marks.look import HEAD_BYTES
 from enforcer.storage.marks.medium import DiskMedium
+from enforcer.storage.marks.reader import HEAD_BYTES
 from enforcer.storage.marks.reservation import PersistentReserveIn
 from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, if_unwritten_since, put
 from enforcer.stores.etcd.connection.client import EtcdClient

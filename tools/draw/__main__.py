@@ -20,12 +20,12 @@ from pathlib import Path
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
-from enforcer.audit import tell
+from enforcer.audit import caller_terminal
 from enforcer.audit.read import reader
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.cli.arguments import parser
-from enforcer.cli.viewer.now import TopPoller
 from enforcer.cli.viewer.top_screen import TopScreen
+from enforcer.cli.viewer.top_snapshot import TopPoller
 from enforcer.cli.views.render import cell
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
@@ -85,7 +85,11 @@ def refusal() -> Picture:
     refused = next(LogReader().oldest_first(log, reader.ALL.by_refusal()))
     prompt = f"root@{refused.node}:~# "
     command, *errors = (DAY / "refused.txt").read_text().splitlines()
-    picture.draw(cell(f"{prompt}{command}", "bold"), cell(tell.format_refusal(refused), "bold red"), *map(cell, errors))
+    picture.draw(
+        cell(f"{prompt}{command}", "bold"),
+        cell(caller_terminal.format_refusal(refused), "bold red"),
+        *map(cell, errors),
+    )
     picture.typed(f"audit --device {refused.source_path}", (log,), prompt)
     return picture
 

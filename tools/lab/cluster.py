@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from tools.lab import pace
 from tools.lab.lab import Lab
 from tools.lab.machines import clock

@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from tools.mutants import chaos, cluster, findings, lint, model, room, story, stress
+from tools.mutants import chaos, cluster, disk_space, findings, lint, model, story, stress
 from tools.mutants.disks import (
     drivers,
     guests,
@@ -45,15 +45,15 @@ from tools.mutants.disks import (
 )
 from tools.mutants.fit import MutantError, broken, check, misfits
 from tools.mutants.leases import (
-    beliefs,
     cut,
     failover,
-    giving_back,
     gone,
     in_force,
     kubernetes,
+    lease_checks,
     modes,
     proofs,
+    releases,
     terms,
     usable,
 )
@@ -64,10 +64,10 @@ TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
     failover,
     terms,
-    beliefs,
-    room,
+    lease_checks,
+    disk_space,
     usable,
-    *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
+    *(drivers, gone, releases, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]

@@ -90,7 +90,7 @@ PERMITTED_MUTANTS = (
     Mutant(
         "mount-kept",
         "The lease of a free device is given back after the last use.",
-        "enforcer/daemon/leases/release/releases.py",
+        "enforcer/daemon/leases/release/releaser.py",
         "permits=bool(held.permits) or ",
         'permits=bool(held.permits) or held.lease.facts.get("kind") == "mount" or ',
         f"{PERMITTED}::test_a_free_filesystem_mounts_at_the_first_try",
@@ -144,7 +144,7 @@ ERRNO = (
     Mutant(
         "nothing-told",
         "The refused caller reads one line on its terminal, with holder and event.",
-        "enforcer/audit/tell.py",
+        "enforcer/audit/caller_terminal.py",
         '        return os.write(fd, for_terminal(text, _LIMIT).encode("utf-8", "replace") + b"\\r\\n") > 0\n',
         "        return True\n",
         f"{REFUSED}::test_the_refused_caller_reads_one_line_on_its_terminal",
@@ -201,7 +201,7 @@ WAITING_MUTANTS = (
     Mutant(
         "silence-unnamed",
         "The record of each says that it was the fail-mode.",
-        "enforcer/daemon/judging/reactions.py",
+        "enforcer/daemon/judging/kernel_events.py",
         "            Source.FAIL_MODE if fail_mode else Source.GUARD,\n",
         "            Source.GUARD,\n",
         f"{WAITING}::test_thirty_two_waiters_are_answered_within_two_seconds_of_the_daemons_death",

@@ -156,7 +156,7 @@ NAME_MUTANTS = (
     Mutant(
         "holder-untold",
         "A refusal by the guard alone leaves one record with the holder.",
-        "enforcer/daemon/judging/reactions.py",
+        "enforcer/daemon/judging/kernel_events.py",
         "blocking=blocking,",
         "blocking=(),",
         f"{SOURCES}::test_an_opener_inside_the_kernel_is_refused_with_holder_and_hint",

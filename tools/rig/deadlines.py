@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from enforcer.kernel import abi
-from enforcer.node.files import read_deadline
+from enforcer.node.run_files import read_deadline
 from tools.rig.tables import DictTable
 
 

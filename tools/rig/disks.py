@@ -20,7 +20,7 @@ from enforcer.linux.descriptors import memfd_create
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
-from enforcer.storage.marks.look import HEAD_BYTES
+from enforcer.storage.marks.reader import HEAD_BYTES
 from tools.rig import HANG_S, labels
 from tools.rig.mapper import Mapper
 

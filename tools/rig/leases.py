@@ -13,15 +13,15 @@ from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
-from enforcer.daemon.leases.grant.binding import TermsBinding
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.daemon.leases.grant.terms_binding import TermsBinding
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.ledger import LedgerListener
 from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reservations.bystanders import Bystanders
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from enforcer.audit.read.following import follow
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import LogReader
 from enforcer.audit.record import Origin, build, event_id, stamp
 from enforcer.cli.main import main
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind

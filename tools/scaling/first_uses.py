@@ -35,7 +35,7 @@ from enforcer.kernel import abi
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.node.files import RevokerHeartbeat, read_promises, write_heartbeat
+from enforcer.node.run_files import RevokerHeartbeat, read_promises, write_heartbeat
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.http.http1 import HttpConnection
 from enforcer.stores.sanlock import area

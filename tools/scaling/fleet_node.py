@@ -20,12 +20,12 @@ from enforcer.daemon.health.report import HealthReport
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
 from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.usage.uncounted_uses import UncountedUses

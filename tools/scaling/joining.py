@@ -21,7 +21,7 @@ from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.kubernetes.connection.api import KubernetesApi
-from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
+from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from enforcer.stores.sanlock import area, initialise

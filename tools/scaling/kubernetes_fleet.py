@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.daemon.reconcile.reconcile import EVERY_S
-from enforcer.stores.kubernetes.looks import SWEEP_S
+from enforcer.stores.kubernetes.snapshots import SWEEP_S
 from enforcer.util.errors import EnforcerError
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes

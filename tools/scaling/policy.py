@@ -9,7 +9,7 @@ from functools import partial
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
 from enforcer.policy import parse
-from enforcer.policy.checks.fits import KnownDisks, check_against_disks
+from enforcer.policy.checks.disk_check import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import lint
 from enforcer.policy.engine import decide, decide_guard
 from enforcer.policy.rules import Policy

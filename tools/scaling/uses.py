@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.umount.users.answer import UseReport, find_uses, pids_of
 from enforcer.umount.users.namespaces import read_all
 from enforcer.umount.users.subject import NamespaceMounts, UseSubject
+from enforcer.umount.users.use_report import UseReport, find_uses, pids_of
 from tools.scaling.curve import Curve, measured
 
 PROCESSES = (10, 100, 1000)

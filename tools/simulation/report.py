@@ -10,6 +10,7 @@ from collections import Counter
 from tools.simulation import plans, runs
 from tools.simulation.judges import classes
 from tools.simulation.stories import (  # noqa: F401, for their stories
+    disk_space_stories,
     drift,
     drill_stories,
     episode_stories,
@@ -17,7 +18,6 @@ from tools.simulation.stories import (  # noqa: F401, for their stories
     mirror_stories,
     neighbour_stories,
     rare_stories,
-    room_stories,
     settings_stories,
     stories,
 )

@@ -39,7 +39,7 @@ _MEMORY = "/dev/shm"
 _INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 
 # The product loads them late: once, not in each fork.
-for _name in ("connection.access", "same_cluster", "session", "store"):
+for _name in ("connection.access", "verifying_client", "session", "store"):
     importlib.import_module(f"enforcer.stores.etcd.{_name}")
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from enforcer.audit.attribution import with_user
 from enforcer.audit.read.line import Line
 from enforcer.audit.read.view import corrected_reason
-from enforcer.audit.signed import with_user
 
 
 @dataclass

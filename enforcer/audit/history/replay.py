@@ -12,7 +12,7 @@ from functools import lru_cache
 from enforcer.audit.history.scan import REFUSING_EFFECTS
 from enforcer.audit.read import old_records
 from enforcer.audit.read.line import Line, LineDevice
-from enforcer.audit.read.wanted import device_names
+from enforcer.audit.read.record_filter import device_names
 from enforcer.audit.record import MAX_ALIASES
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent

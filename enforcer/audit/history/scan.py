@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from enforcer.audit.read.reading import Batch, LogReader
+from enforcer.audit.read.log_reader import Batch, LogReader
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.unread import overlaps_period
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.audit.record import stamp
 
 REFUSING_EFFECTS = ("refuse", "would-refuse")

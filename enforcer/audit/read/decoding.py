@@ -15,7 +15,7 @@ from functools import cache, partial
 from types import GenericAlias, UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
-from enforcer.audit.read.wanted import is_literal
+from enforcer.audit.read.record_filter import is_literal
 
 _SMALL_INPUT_BYTES = 200_000  # bytes; they are decoded in less time than it takes to load msgspec
 

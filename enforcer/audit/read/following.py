@@ -8,11 +8,11 @@ from itertools import chain, islice, takewhile
 from pathlib import Path
 
 from enforcer.audit.log_file import has_files, is_pipe
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.parts import LogPart, matching_record
 from enforcer.audit.read.reader import new_lines
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.linux.presence import exists
 
 

@@ -19,9 +19,9 @@ from typing import BinaryIO, ClassVar
 from enforcer.audit.log_file import MAX_LINE_BYTES, DamagedLogFile, is_plain, lines, next_line, open_raw, read_error
 from enforcer.audit.read.backwards import lines_backwards
 from enforcer.audit.read.plain_lines import plain_record
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
-from enforcer.model.places import AUDIT_LOG
+from enforcer.model.default_paths import AUDIT_LOG
 from enforcer.util.errors import EnforcerError
 
 _BLOCK = 100_000  # bytes

@@ -13,8 +13,8 @@ from operator import attrgetter
 from types import GenericAlias
 from typing import Annotated, Any, NoReturn
 
+from enforcer.audit.read.record_filter import is_literal
 from enforcer.audit.read.view import AuditRecord, DeviceView, HolderView, corrected_reason
-from enforcer.audit.read.wanted import is_literal
 from enforcer.model.intent import Caller
 from enforcer.util.escape import NAME_LIMIT, to_json
 

@@ -16,11 +16,11 @@ from typing import BinaryIO, Final
 from enforcer.audit.log_file import MAX_LINE_BYTES, open_raw, pinned_files
 from enforcer.audit.read.backwards import lines_backwards
 from enforcer.audit.read.parts import LogPart, parse_record
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.since import find_starts
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.linux.presence import exists
-from enforcer.model.places import AUDIT_LOG
+from enforcer.model.default_paths import AUDIT_LOG
 
 LOG = Path(AUDIT_LOG)
 ALL: Final = RecordFilter()

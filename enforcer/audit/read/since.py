@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from enforcer.audit.log_file import MAX_LINE_BYTES, first_line, is_plain, open_raw, pinned_files
-from enforcer.audit.read.before import UNKNOWN, TimeBound
+from enforcer.audit.read.time_bound import UNKNOWN, TimeBound
 from enforcer.audit.read.view import AuditRecord, parse_time
 from enforcer.audit.rotation import is_rotated
 

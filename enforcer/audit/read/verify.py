@@ -16,8 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from enforcer.audit.chain import digest
-from enforcer.audit.read.before import TimeBound
-from enforcer.audit.read.once import DuplicateFilter
+from enforcer.audit.read.sequences import DuplicateFilter
+from enforcer.audit.read.time_bound import TimeBound
 from enforcer.audit.record import GAP
 from enforcer.util.json_fields import number as whole
 from enforcer.util.json_fields import text as shown

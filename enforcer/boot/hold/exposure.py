@@ -14,8 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.boot.hold import images, stages, switch, system_stacks, udev
+from enforcer.boot.hold.hold_list import COMMAND, SCRIPT
 from enforcer.boot.hold.images import BootImage, ImageChecker, ImageContents
-from enforcer.boot.hold.listing import COMMAND, SCRIPT
 from enforcer.boot.hold.members import MemberKind
 from enforcer.boot.hold.stages import BootStage
 from enforcer.boot.hold.survey import EnforcedStack, HoldSurvey

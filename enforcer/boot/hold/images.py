@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from enforcer.boot.hold import initramfs, stages, system_stacks
+from enforcer.boot.hold.hold_list import COMMAND, LIST
 from enforcer.boot.hold.initramfs import BadImage
-from enforcer.boot.hold.listing import COMMAND, LIST
 from enforcer.boot.hold.stages import BootStage
 from enforcer.boot.hold.system_stacks import IN_IMAGE, SCRIPT, Names
 from enforcer.linux.distribution import read_text_or_empty, read_variables

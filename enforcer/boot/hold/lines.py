@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 
 from enforcer.boot.fstab.layers import BCACHE, CRYPT, MD, VOLUME, HeldLayer, LayersByDevice
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.listing import HoldList, HoldVerdict, dashed
+from enforcer.boot.hold.hold_list import HoldList, HoldVerdict, dashed
 from enforcer.boot.hold.md_settings import uuid_digits
 from enforcer.boot.hold.members import MemberKind
 from enforcer.boot.hold.plan import array_uuid

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from enforcer.boot.hold.listing import HoldVerdict
+from enforcer.boot.hold.hold_list import HoldVerdict
 from enforcer.policy.checks import spellings
 from enforcer.policy.match import ON_A_DEVICE, any_mask_matches
 from enforcer.policy.rules import RULE_USES, Policy, Rule, RuleMode

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property, lru_cache
 
-from enforcer.boot.hold.listing import dashed
+from enforcer.boot.hold.hold_list import dashed
 from enforcer.model.disks.pools import PoolKind
 from enforcer.model.disks.resource import Device
 from enforcer.storage.disk_access import DiskAccess

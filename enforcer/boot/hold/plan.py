@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from enforcer.boot.fstab.layers import VOLUME
 from enforcer.boot.hold import masks, udev
-from enforcer.boot.hold.listing import LIST, DeviceKeys, HoldList, HoldVerdict, dashed, parse, pattern
+from enforcer.boot.hold.hold_list import LIST, DeviceKeys, HoldList, HoldVerdict, dashed, parse, pattern
 from enforcer.boot.hold.members import MemberKind
 from enforcer.boot.hold.survey import EnforcedStack, HoldSurvey, as_device
 from enforcer.linux.distribution import read_text_or_empty

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.boot.hold import boot_files, images, switch
+from enforcer.boot.hold.hold_list import COMMAND
 from enforcer.boot.hold.images import BootImage, ImageChecker, ImageContents, ImageUse
-from enforcer.boot.hold.listing import COMMAND
 from enforcer.linux.distribution import read_text_or_empty
 from enforcer.model.findings import format_names
 from enforcer.util.errors import EnforcerError

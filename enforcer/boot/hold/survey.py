@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from enforcer.boot.fstab.check import DeviceFinder
 from enforcer.boot.fstab.layers import HeldLayer
-from enforcer.boot.hold import listing, udev
-from enforcer.boot.hold.listing import LIST, DeviceKeys, HoldVerdict, dashed
+from enforcer.boot.hold import hold_list, udev
+from enforcer.boot.hold.hold_list import LIST, DeviceKeys, HoldVerdict, dashed
 from enforcer.boot.hold.members import MemberKind, MemberMetadata, StackMember
 from enforcer.linux.distribution import read_text_or_empty
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
@@ -171,7 +171,7 @@ class HoldSurvey:
         audit_too = HoldSurvey(self.root, self.policy, {}, (), with_audit=True)
         guarded = {dev for dev, each in self.devices.items() if each.facts.seen_by or audit_too.enforces(*each)}
         guarded.update(lower for dev in tuple(guarded) for lower in self.devices[dev].device.below)
-        listed = listing.parse(read_text_or_empty(self.root / LIST))
+        listed = hold_list.parse(read_text_or_empty(self.root / LIST))
 
         def is_listed(dev: DevNum) -> bool:
             """Return True if the list holds the UUID on a device.

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from enforcer.boot.fstab import layers
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.listing import LIST, HoldList
+from enforcer.boot.hold.hold_list import LIST, HoldList
 from enforcer.linux.distribution import read_text_or_empty
 from enforcer.linux.files import atomic_file
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from enforcer.audit.read.unread import AS_JSON_VARIABLE, exit_status
 from enforcer.audit.read.view import AuditRecord
-from enforcer.cli.viewer import choice, records
+from enforcer.cli.viewer import log_selection, records
 from enforcer.cli.viewer.pager import paged
 from enforcer.frontend.output import Output
 from enforcer.util.argparser import did_you_mean
@@ -24,7 +24,7 @@ _RECORD_OPTIONS = ("follow", "lines", "verify", "csv", "wide", "columns", "rever
 _INCOMPATIBLE = {
     "summary": _RECORD_OPTIONS,
     "ready": (*_RECORD_OPTIONS, "effect", "rule"),
-    "timeline": (*_RECORD_OPTIONS, *(key for key in choice.FILTERS if key != "device"), "boot"),
+    "timeline": (*_RECORD_OPTIONS, *(key for key in log_selection.FILTERS if key != "device"), "boot"),
     "--html": _RECORD_OPTIONS,
     "--follow": ("cluster", "until", "at", "reverse"),
     "--verify": ("cluster", "csv", "reverse", "grep", "boot"),
@@ -39,16 +39,19 @@ def run(options: Namespace, output: Output) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack characters of the log; a file must not
         sys.stdout.reconfigure(encoding="utf-8" if options.csv or options.html else None, errors="replace")
     if options.verify:
-        from enforcer.cli.viewer import verified
+        from enforcer.cli.viewer import chain_check
 
-        paths = choice.SelectedLogs(choice.paths_of(options.file)).base_logs()
-        return max([verified.verify_and_print(log, options, output) for log in paths])
+        paths = log_selection.SelectedLogs(log_selection.paths_of(options.file)).base_logs()
+        return max([chain_check.verify_and_print(log, options, output) for log in paths])
     if options.view or options.html:
         from enforcer.cli.viewer import views
 
         return views.run(options, output)
-    asked = choice.record_filter(options)
-    with choice.open_logs(options, asked.since) as logs, choice.resolved_filter(options, logs, asked) as wanted:
+    asked = log_selection.record_filter(options)
+    with (
+        log_selection.open_logs(options, asked.since) as logs,
+        log_selection.resolved_filter(options, logs, asked) as wanted,
+    ):
         if options.follow:
             records.follow(logs, wanted, options.lines, records.make_printer(options, logs, output))
             return Exit.OK
@@ -61,16 +64,16 @@ def run(options: Namespace, output: Output) -> int:
             count = records.show_all(_keep_oldest(found, oldest), records.make_printer(options, logs, shown))
         # Whatever is older than the last N records cannot change them.
         since = oldest[0].when if oldest and count == options.lines else wanted.since
-        unread = logs.unread(since, choice.time_range(options)[1])
+        unread = logs.unread(since, log_selection.time_range(options)[1])
         none = count == 0 and options.lines != 0
         if none and unread:
             logs.notes.append("cannot tell whether a record fits: none of those that were read does")
         elif none and not options.json:
-            logs.notes.append(choice.explain_no_match(options, logs))
-    for note in (*choice.unread_messages(unread), *logs.notes, *clocks.notes()):
-        choice.print_notice(note)
+            logs.notes.append(log_selection.explain_no_match(options, logs))
+    for note in (*log_selection.unread_messages(unread), *logs.notes, *clocks.notes()):
+        log_selection.print_notice(note)
     if os.environ.get(AS_JSON_VARIABLE):
-        print(json.dumps({"unread": choice.unread_summary(unread)}), file=sys.stderr)
+        print(json.dumps({"unread": log_selection.unread_summary(unread)}), file=sys.stderr)
     return exit_status(unread, found=not none)
 
 

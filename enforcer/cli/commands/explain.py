@@ -12,12 +12,12 @@ from datetime import timedelta
 
 from enforcer.audit.log_file import is_pipe
 from enforcer.audit.read import reader
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.unread import exit_status
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
-from enforcer.cli.viewer import choice, records
+from enforcer.cli.viewer import log_selection, records
 from enforcer.cli.viewer.mount_points import MountPointFiller
-from enforcer.cli.views import words
+from enforcer.cli.views import record_text
 from enforcer.frontend.output import Output
 from enforcer.linux.presence import exists
 from enforcer.util.errors import EnforcerError, Exit
@@ -28,13 +28,13 @@ _MAX_EVENTS = 20  # events with one number
 
 def run(options: Namespace, output: Output) -> int:
     """Explain each event with this number, or the latest refusal. Raises EnforcerError if there is none."""
-    logs, last = choice.SelectedLogs(choice.paths_of(options.file)), options.id == "last"
+    logs, last = log_selection.SelectedLogs(log_selection.paths_of(options.file)), options.id == "last"
     wanted = reader.ALL.by_refusal() if last else reader.ALL.by_event(options.id)
     found = list(records.newest_first(logs, wanted, 1)) if last else _events_with_number(logs, wanted)
     record = found[0] if found else None
     unread = logs.unread(record.when if record else None) if last or record is None else []
-    for sentence in choice.unread_messages(unread):
-        choice.print_notice(sentence)
+    for sentence in log_selection.unread_messages(unread):
+        log_selection.print_notice(sentence)
     if record is None:
         what = f"event {for_terminal(options.id)} in {', '.join(map(str, logs.paths))}"
         error = EnforcerError(
@@ -44,11 +44,11 @@ def run(options: Namespace, output: Output) -> int:
         error.exit_code = exit_status(unread, found=False) or Exit.FAILURE
         raise error
     if unread:
-        choice.print_notice("cannot tell whether there was a later refusal")
+        log_selection.print_notice("cannot tell whether there was a later refusal")
     if len(found) > 1:
         count = f"{len(found)}{' or more' * (len(found) == _MAX_EVENTS)}"
         shown = "this is the newest" if options.json else "the newest comes last"
-        choice.print_notice(f"several events ({count}) have the number {options.id}; {shown}")
+        log_selection.print_notice(f"several events ({count}) have the number {options.id}; {shown}")
     if options.json:
         output.json(record.raw)
         return Exit.OK
@@ -59,28 +59,28 @@ def run(options: Namespace, output: Output) -> int:
     for number, each in enumerate(MountPointFiller(logs.base_logs()).fill(found[::-1])):
         if number:
             output.line()
-        explained = words.explain(each, rule_place=_rule_place(each))
+        explained = record_text.explain(each, rule_place=_rule_place(each))
         if _is_rebuilt_since(logs, each):
             explained = replace(explained, next_steps=("try again: the lease store has been rebuilt since",))
         output.draw(*render.explanation(explained, each.effect))
     return Exit.OK
 
 
-def _is_rebuilt_since(logs: choice.SelectedLogs, record: AuditRecord) -> bool:
+def _is_rebuilt_since(logs: log_selection.SelectedLogs, record: AuditRecord) -> bool:
     """Return True if a refusal advises a rebuild that has been done. A pipe cannot be read again."""
     if record.raw.get("needs_rebuild") is not True or record.when is None or _has_pipe(logs):
         return False
     rebuilds = reader.ALL.with_filter(lambda each: each.kind == "store-rebuild", "store-rebuild").not_before(
         record.when
     )
-    return any(records.newest_first(choice.SelectedLogs(logs.paths), rebuilds, 1))
+    return any(records.newest_first(log_selection.SelectedLogs(logs.paths), rebuilds, 1))
 
 
-def _has_pipe(logs: choice.SelectedLogs) -> bool:
+def _has_pipe(logs: log_selection.SelectedLogs) -> bool:
     return any(exists(path) and is_pipe(path) for path in logs.paths)
 
 
-def _events_with_number(logs: choice.SelectedLogs, wanted: RecordFilter) -> list[AuditRecord]:
+def _events_with_number(logs: log_selection.SelectedLogs, wanted: RecordFilter) -> list[AuditRecord]:
     """List the events with one number, newest first.
 
     Older versions reused numbers within a boot, so only that boot is searched.
@@ -93,7 +93,7 @@ def _events_with_number(logs: choice.SelectedLogs, wanted: RecordFilter) -> list
     with contextlib.suppress(OverflowError):
         if newest.when:  # and one more day, for a clock that was set
             wanted = wanted.not_before(newest.when - timedelta(days=1, microseconds=newest.boot_ns // 1000))
-    return list(records.newest_first(choice.SelectedLogs(logs.paths), wanted, _MAX_EVENTS)) or [newest]
+    return list(records.newest_first(log_selection.SelectedLogs(logs.paths), wanted, _MAX_EVENTS)) or [newest]
 
 
 def _rule_place(record: AuditRecord) -> str:

@@ -15,8 +15,8 @@ import contextlib
 import sys
 from argparse import Namespace
 
-from enforcer.cli.doubt import uncertainty_reason
 from enforcer.cli.recovery_arguments import _FENCE_CONFIRM_HELP, _FENCE_RUN_HELP
+from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, UsageError

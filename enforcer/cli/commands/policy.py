@@ -29,7 +29,7 @@ from enforcer.util.plural import counted
 
 if TYPE_CHECKING:
     from enforcer.model.findings import Finding
-    from enforcer.policy.checks.fits import DiskCheckResult
+    from enforcer.policy.checks.disk_check import DiskCheckResult
     from enforcer.policy.document import Problem
     from enforcer.policy.rules import Policy, Rule
 
@@ -118,7 +118,7 @@ def _print_all_audit_note(policy: Policy, output: Output) -> None:
 def _check_against_disks(policy: Policy, socket: Path, *, is_staged: bool) -> tuple[DiskCheckResult, list[Finding]]:
     """Judge the rules by this node's disks and by those that others have published, and check the next boot."""
     from enforcer.cli.planning import boot_check, this_node
-    from enforcer.policy.checks.fits import DiskCheckResult, KnownDisks, check_against_disks
+    from enforcer.policy.checks.disk_check import DiskCheckResult, KnownDisks, check_against_disks
 
     node = this_node.scan(socket)
     boot = boot_check.findings(policy, replace(node, starts_daemon=is_staged))

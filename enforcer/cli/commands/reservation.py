@@ -49,7 +49,7 @@ def run(options: Namespace, output: Output) -> int:
 
 def _clear(options: Namespace, output: Output) -> int:
     from enforcer import settings
-    from enforcer.cli import recorded
+    from enforcer.cli import command_audit
     from enforcer.cli.clear_keys import KeyClearer
     from enforcer.cli.planning.this_node import DAEMON_TIMEOUT_S, read_seen_file
     from enforcer.daemon.offline.leftovers import StorageLeftovers
@@ -61,7 +61,7 @@ def _clear(options: Namespace, output: Output) -> int:
     lun = _whole_lun(options, find(options.device, leftovers.devices))
     nodes = (read_seen_file(Path(node_settings.paths.state_dir, "seen.json")) or {}).get(lun, ())
     progress = Output(sys.stderr) if options.json else output
-    record = partial(recorded.record_command, node_settings, "enforcer reservation clear")
+    record = partial(command_audit.record_command, node_settings, "enforcer reservation clear")
     clearing = KeyClearer(
         leftovers, lun, nodes, ControlClient(options.socket, timeout=DAEMON_TIMEOUT_S), progress, record
     )
@@ -93,14 +93,14 @@ def _is_configured(lun: str, config: Path | None, *, persists: bool) -> bool:
 
 
 def _show(data: Mapping[str, object], output: Output, config: Path | None) -> None:
-    from enforcer.cli.views import narrow
+    from enforcer.cli.views import narrow_table
     from enforcer.cli.views.render import cell
 
     rows = []
     for check in mappings(data, "checks"):
         mark = ("ok", "green") if check.get("ok") is True else ("NO", "bold red")
         rows.append((cell(text(check, "name")), cell(*mark), cell(text(check, "says", 1024), limit=1024)))
-    narrow.draw(output, [narrow.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
+    narrow_table.draw(output, [narrow_table.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
     output.line()
     lun, eviction = text(data, "lun"), text(data, "eviction")
     if eviction in _EVICTIONS:  # an older daemon does not tell

@@ -13,8 +13,8 @@ from argparse import Namespace
 from collections import deque
 from dataclasses import asdict, replace
 
-from enforcer.cli.viewer.choice import paths_of
-from enforcer.cli.viewer.now import TopPoller, TopSnapshot
+from enforcer.cli.viewer.log_selection import paths_of
+from enforcer.cli.viewer.top_snapshot import TopPoller, TopSnapshot
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, UsageError

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from enforcer.cli.commands import uses
-from enforcer.cli.release import LocalReleaseSite
+from enforcer.cli.release_site import LocalReleaseSite
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.frontend.paths import directories
@@ -28,10 +28,10 @@ from enforcer.util.escape import for_terminal
 
 if TYPE_CHECKING:
     from enforcer.storage.mounts import Mount
-    from enforcer.umount.carry_out import UmountOutcome
+    from enforcer.umount.executor import UmountOutcome
     from enforcer.umount.plan import UmountPlan
     from enforcer.umount.planner import MountSnapshot
-    from enforcer.umount.releasing import ReleaseResult
+    from enforcer.umount.release_executor import ReleaseResult
     from enforcer.umount.stacks_below import StacksBelow
 
 _DEFAULT_WAIT_S = 120.0
@@ -99,7 +99,7 @@ def _confirm_command(plan: UmountPlan, options: Namespace) -> str:
 
 
 def _plan(options: Namespace) -> _PlannedUmount:
-    from enforcer.umount import places, planner
+    from enforcer.umount import planner, target_mounts
     from enforcer.umount.plan import UmountPlan
     from enforcer.umount.stacks_below import ReleaseTarget, StacksBelow, unmounted_target
 
@@ -109,7 +109,7 @@ def _plan(options: Namespace) -> _PlannedUmount:
     if options.release and (below := unmounted_target(options.target, subject, scene, site)):
         stacks = StacksBelow(below, site, options.wait, scene.root)
         return _PlannedUmount(UmountPlan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
-    tops = places.find(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
+    tops = target_mounts.find(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
     plan = planner.make(tops, scene, planner.UmountOptions(options.wait, options.migrate))
     if not options.release:
         return _PlannedUmount(plan, tops)
@@ -147,7 +147,7 @@ def _scene() -> MountSnapshot:
 
 def _execute(planned: _PlannedUmount, keepers: _LeaseKeepers, options: Namespace, output: Output) -> int:
     from enforcer.umount import planner
-    from enforcer.umount.carry_out import PlanExecutor, UmountOutcome, leave_directory
+    from enforcer.umount.executor import PlanExecutor, UmountOutcome, leave_directory
 
     def report(text: str) -> None:
         if not options.json:

@@ -10,7 +10,7 @@ from argparse import Namespace
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.cli import recorded
+from enforcer.cli import command_audit
 from enforcer.frontend.output import Output
 from enforcer.util.errors import Exit, PermissionRefused, UsageError
 
@@ -31,7 +31,7 @@ def run(options: Namespace, output: Output) -> int:
         else "the unlock is over"
     )
     syslog.syslog(syslog.LOG_AUTHPRIV | syslog.LOG_WARNING, f"enforcer unlock: {message}")
-    recorded.record_command(config, "enforcer unlock", f"enforcer unlock: {message}", {"unlocked_s": seconds})
+    command_audit.record_command(config, "enforcer unlock", f"enforcer unlock: {message}", {"unlocked_s": seconds})
     if options.json:
         output.json({"schema": 1, "unlocked_s": seconds})
     else:

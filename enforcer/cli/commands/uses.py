@@ -13,12 +13,12 @@ from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
 
 if TYPE_CHECKING:
-    from enforcer.umount.users.answer import MountPoint, OwnerUse, UseReport
     from enforcer.umount.users.subject import NamespaceMounts, UseSubject
+    from enforcer.umount.users.use_report import MountPoint, OwnerUse, UseReport
 
 
 def run(options: Namespace, output: Output) -> int:
-    from enforcer.umount.users import answer as answers
+    from enforcer.umount.users import use_report as answers
 
     root = Path("/")
     pids, mounts = processes_and_mounts(root)
@@ -33,9 +33,9 @@ def run(options: Namespace, output: Output) -> int:
 
 def processes_and_mounts(root: Path) -> tuple[tuple[int, ...], NamespaceMounts]:
     """Return all processes, and the mounts of all their namespaces. Raises EnforcerError."""
-    from enforcer.umount.users.answer import pids_of
     from enforcer.umount.users.namespaces import read_all
     from enforcer.umount.users.subject import NamespaceMounts
+    from enforcer.umount.users.use_report import pids_of
 
     try:
         pids = pids_of(root / "proc")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Mapping
 
-from enforcer.cli.doubt import uncertainty_reason
+from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit
@@ -33,9 +33,9 @@ def run(options: Namespace, output: Output) -> int:
         data = select(data, options.name)
         group = _group(options, known=bool(data["devices"]))
         if group and not options.json:
-            from enforcer.cli.views import group_table, narrow
+            from enforcer.cli.views import group_table, narrow_table
 
-            narrow.draw(output, group_table.render(group))
+            narrow_table.draw(output, group_table.render(group))
             return Exit.OK
         data |= {"group": group} if group else {}
         if not group and not data["leases"] and not data["devices"] and not data["nodes"]:
@@ -61,9 +61,9 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    from enforcer.cli.views import layer_table, narrow, render
+    from enforcer.cli.views import layer_table, narrow_table, render
 
-    narrow.draw(output, layer_table.render(data) if data.get("layers") else render.who_tables(data))
+    narrow_table.draw(output, layer_table.render(data) if data.get("layers") else render.who_tables(data))
     return Exit.OK
 
 
@@ -100,7 +100,7 @@ def _group(options: Namespace, *, known: bool) -> Mapping[str, object]:
 
 def _show_cluster_mounts(options: Namespace, output: Output) -> int:
     """Show what every node has mounted, or the part of it that concerns a name."""
-    from enforcer.cli.views import mount_table, narrow
+    from enforcer.cli.views import mount_table, narrow_table
 
     data = ControlClient(options.socket).ask("cluster-mounts")
     if options.name:
@@ -114,7 +114,7 @@ def _show_cluster_mounts(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
     else:
-        narrow.draw(output, mount_table.render(data))
+        narrow_table.draw(output, mount_table.render(data))
     return Exit.OK
 
 

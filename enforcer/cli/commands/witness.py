@@ -24,10 +24,10 @@ from typing import IO, TYPE_CHECKING, Final
 
 import enforcer
 from enforcer.audit import log_file
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.unread import UnreadRange, exit_status
 from enforcer.audit.read.view import AuditRecord
-from enforcer.cli.viewer import choice
+from enforcer.cli.viewer import log_selection
 from enforcer.frontend.output import Output
 from enforcer.linux import distribution
 from enforcer.linux.presence import exists
@@ -47,7 +47,7 @@ def run(options: Namespace, output: Output) -> int:
     if options.seconds is not None and not 0 < options.seconds < float("inf"):
         raise UsageError("--seconds takes more than 0 seconds", hint="without it, Ctrl-C ends the watch")
     if options.compare:
-        (options.compare,) = choice.paths_of(None if options.compare is True else [options.compare])
+        (options.compare,) = log_selection.paths_of(None if options.compare is True else [options.compare])
     if options.compare and not (exists(options.compare) or _has_rotated(options.compare)):
         raise EnforcerError(
             f"there is no audit log at {for_terminal(str(options.compare))}",
@@ -138,8 +138,8 @@ def _compare(place: Path, seen: Path, options: Namespace, output: Output) -> int
             output.json({**entry, "ok": entry["ok"] and not unread, "unread": [each.as_json() for each in unread]})
         else:
             output.line(line)
-    for sentence in choice.unread_messages(unread):
-        choice.print_notice(sentence)
+    for sentence in log_selection.unread_messages(unread):
+        log_selection.print_notice(sentence)
     return done.returncode or exit_status(unread, found=False)
 
 

@@ -21,7 +21,7 @@ from enforcer.install.node import on_own_filesystem
 from enforcer.linux.processes import yama
 from enforcer.model.findings import Finding, finding
 from enforcer.policy import parse
-from enforcer.policy.checks import never
+from enforcer.policy.checks import mask_warnings
 from enforcer.policy.document import Problem
 from enforcer.settings import Settings, StoreKind, StoreSettings
 from enforcer.util.errors import EnforcerError, NotRunning
@@ -253,7 +253,7 @@ def _warnings(name: str, problems: Iterable[Problem]) -> list[DoctorCheck]:
 def _check_policy(node_settings: Settings, warnings: list[Problem]) -> str:
     """Load the policy, and add the masks that match nothing to ``warnings``."""
     policy = parse.load(node_settings.paths.policy_dirs)
-    warnings += never.warnings(policy)
+    warnings += mask_warnings.warnings(policy)
     return f"it is in order, and has {counted(len(policy.rules), 'rule')}"
 
 

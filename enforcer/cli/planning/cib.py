@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from enforcer.cluster.pacemaker.pacemaker_configuration import CibConfiguration, ManagedResource
     from enforcer.cluster.pacemaker.pacemaker_state import ClusterState
     from enforcer.storage.disk_access import DiskAccess
-    from enforcer.storage.in_time import TimedCalls
+    from enforcer.storage.timed_calls import TimedCalls
 
 _READ_TIMEOUT_S = 5.0  # for one label or path
 _COMMAND_TIMEOUT_S = 30.0
@@ -69,7 +69,7 @@ class PacemakerQueries:
 @cache
 def _timed_reader() -> TimedCalls:
     """Return the command's one timed reader, so that it waits only once for each dead disk."""
-    from enforcer.storage.in_time import TimedCalls
+    from enforcer.storage.timed_calls import TimedCalls
 
     return TimedCalls(_READ_TIMEOUT_S)
 

@@ -21,7 +21,7 @@ from enforcer.util.errors import EnforcerError
 if TYPE_CHECKING:
     from enforcer.settings import Settings
 
-LAST_TRY_S = 2.0  # before the deadline, as in daemon/requests/stages/agreement.py
+LAST_TRY_S = 2.0  # before the deadline, as in daemon/requests/stages/agreement_stage.py
 
 
 def warnings(policy: Policy, node: NodeSnapshot) -> list[str]:

@@ -11,7 +11,7 @@ from enforcer import settings
 from enforcer.audit.history.replay import JudgedLine, Replayer
 from enforcer.audit.history.scan import ScanScope, count_missing, filter_batches
 from enforcer.audit.read.decoding import decoder
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.unread import exit_status
 from enforcer.cli.planning import boot_check, failover_time, new_rules, promote_all, this_node
 from enforcer.cli.planning.objections import ObjectionCause, objections
@@ -19,8 +19,8 @@ from enforcer.cli.planning.sharing import LunSharing
 from enforcer.cli.planning.survey import DiskSurvey
 from enforcer.cli.planning.this_node import policy_dir
 from enforcer.cli.setup import hold
-from enforcer.cli.viewer import answers, choice, views
-from enforcer.cli.viewer.page import Block, Paragraph, counted
+from enforcer.cli.viewer import log_selection, view_blocks, views
+from enforcer.cli.viewer.page_model import Block, Paragraph, counted
 from enforcer.cli.views import node_down
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
@@ -49,9 +49,9 @@ def _generate(options: Namespace, output: Output) -> int:
         return Exit.OK
     output.line(policy.removesuffix("\n"))
     for warning in survey.warnings:
-        choice.print_notice(f"warning: {warning}")
+        log_selection.print_notice(f"warning: {warning}")
     if not survey.groups:
-        choice.print_notice("no disk was found that could be shared, so this policy has no rule")
+        log_selection.print_notice("no disk was found that could be shared, so this policy has no rule")
     return Exit.OK
 
 
@@ -74,30 +74,32 @@ def _generate_new(options: Namespace, output: Output) -> int:
         output.json({"schema": 1, "policy": rules, "rules": len(groups), "left_out": left_out, "warnings": warnings})
         return Exit.OK
     for message in (*(f"warning: {each}" for each in warnings), *(f"no rule: {each}" for each in left_out)):
-        choice.print_notice(message)
+        log_selection.print_notice(message)
     if rules:
         output.line(rules.removesuffix("\n"))
     else:
-        choice.print_notice("no rule is missing")
+        log_selection.print_notice("no rule is missing")
     return Exit.OK
 
 
 def _replay(options: Namespace, output: Output) -> int:
     replaying = Replayer(_load([*options.places, *(options.dir or ())]))
-    wanted, scope = choice.record_filter(options), ScanScope()
-    with choice.open_logs(options, wanted.since) as logs:
+    wanted, scope = log_selection.record_filter(options), ScanScope()
+    with log_selection.open_logs(options, wanted.since) as logs:
         logs.reading = LogReader(decoder(JudgedLine, ("latency_us",)))
         for lines in filter_batches(logs.batches(wanted), wanted, scope):
             replaying.add(lines)
         count_missing(logs.reading, wanted.since, scope)
-        unread = logs.unread(*choice.time_range(options))
-        logs.notes += [] if scope.records or unread else [choice.explain_no_match(options, logs)]
+        unread = logs.unread(*log_selection.time_range(options))
+        logs.notes += [] if scope.records or unread else [log_selection.explain_no_match(options, logs)]
     found = replaying.result()
     if options.json:
         output.json({"schema": 1, **views.source_info(scope, logs, unread), **asdict(found)})
     else:
-        notes = [*choice.unread_messages(unread), *logs.notes]
-        views.show([*answers.scope_blocks(scope, notes), *answers.replay_blocks(found, complete=not unread)], output)
+        notes = [*log_selection.unread_messages(unread), *logs.notes]
+        views.show(
+            [*view_blocks.scope_blocks(scope, notes), *view_blocks.replay_blocks(found, complete=not unread)], output
+        )
     return exit_status(unread, found=bool(found.changes))
 
 
@@ -123,7 +125,7 @@ def _promote(options: Namespace, output: Output) -> int:
         promote_all.check_opens_nothing(policy, promoted, node)
     warnings += boot_check.warnings(promoted, node)
     for warning in warnings:
-        choice.print_notice(f"warning: {warning}")
+        log_selection.print_notice(f"warning: {warning}")
     changed, generation, rebuilt = rule.mode is RuleMode.AUDIT, 0, list[str]()
     try:
         if changed:
@@ -160,7 +162,9 @@ def _promotable_rule(policy: Policy, name: str, *, all_write: bool) -> Rule:
     """Return the rule of this name. Raises EnforcerError if it cannot be promoted."""
     rule = policy.rule(name)
     if rule is None:
-        hint = "a default is changed in [defaults]" if name in answers.DEFAULTS else "enforcer policy show lists them"
+        hint = (
+            "a default is changed in [defaults]" if name in view_blocks.DEFAULTS else "enforcer policy show lists them"
+        )
         raise EnforcerError(
             f"there is no rule {name}{did_you_mean(name, (each.id for each in policy.rules))}", hint=hint
         )

@@ -26,8 +26,8 @@ def find_pools(
 ) -> dict[Pool, list[Device]]:
     """Read the labels of these devices. Only an imported pool reveals its spares and cache disks."""
     from enforcer.storage import mounts
-    from enforcer.storage.in_time import TimedCalls
     from enforcer.storage.pools.labels import read_label
+    from enforcer.storage.timed_calls import TimedCalls
 
     in_time = TimedCalls(_READ_TIMEOUT_S)
     found: dict[Pool, list[Device]] = {}

@@ -14,13 +14,13 @@ from enforcer.audit.history.scan import ScanScope, filter_batches
 from enforcer.audit.read import reader
 from enforcer.audit.read.decoding import decoder
 from enforcer.audit.read.line import Line
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.cli.planning import boot_check, this_node
 from enforcer.cli.planning.promotion import PromotionPlan, PromotionPlanner
 from enforcer.cli.planning.sharing import LunSharing
 from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.cli.setup import hold
-from enforcer.cli.viewer import choice
+from enforcer.cli.viewer import log_selection
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.model.findings import format_names
@@ -54,7 +54,7 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
         warnings.append("enforcerd did not run the policy of these files, so a new rule has not been tried")
     warnings += plan.warnings
     for warning in warnings:
-        choice.print_notice(f"warning: {warning}")
+        log_selection.print_notice(f"warning: {warning}")
     _write(plan.contents, contents)
     if not options.json:
         for line in _lines(plan):
@@ -132,15 +132,15 @@ def _read_log(options: Namespace, generated: set[str]) -> tuple[ReadinessCollect
     if not options.file:
         log_dir = settings.load(fencing=False).paths.log_dir
         options = Namespace(**{**vars(options), "file": [Path(log_dir, reader.LOG.name)]})
-    wanted = choice.record_filter(options)
+    wanted = log_selection.record_filter(options)
     trials = ReadinessCollector()
     scope = ScanScope()
-    with choice.open_logs(options, wanted.since) as logs:
+    with log_selection.open_logs(options, wanted.since) as logs:
         logs.reading = LogReader(decoder(Line, ("latency_us",)))
         for lines in filter_batches(logs.batches(wanted), wanted, scope):
             trials.add([line for line in lines if not _spans_rules(line, generated)])
-        unread = logs.unread(*choice.time_range(options))
-    warnings = [*choice.unread_messages(unread), *logs.notes]
+        unread = logs.unread(*log_selection.time_range(options))
+    warnings = [*log_selection.unread_messages(unread), *logs.notes]
     if not scope.records:
         warnings.append("no record of the audit log was read, so only the present state of the disks counts")
     elif wanted.since is None:

@@ -289,7 +289,7 @@ class DiskSurvey:
                 notes.append(f"no LUN of {storage.group} was found here; add its LUNs, {mask} alone is not enough")
 
     def _proxmox_storages(self) -> Iterator[proxmox_storage.SharedLvmStorage]:
-        from enforcer.storage.in_time import TimedCalls
+        from enforcer.storage.timed_calls import TimedCalls
 
         file = self._root / proxmox_storage.FILE.lstrip("/")
         try:
@@ -311,7 +311,7 @@ class DiskSurvey:
         The active volumes may not reach all its LUNs.
         """
         from enforcer.storage.disk_access import DiskAccess
-        from enforcer.storage.in_time import TimedCalls
+        from enforcer.storage.timed_calls import TimedCalls
 
         disks, in_time = disks or DiskAccess(root=self._root), TimedCalls(_READ_TIMEOUT_S)
         found: dict[str, list[Device]] = {}
@@ -359,8 +359,8 @@ def group_in_label(disks: DiskAccess, device: Device) -> str:
 
     Raises OSError, and the error for a damaged label.
     """
-    from enforcer.storage.marks.look import HEAD_BYTES
     from enforcer.storage.marks.lvm import volume_group
+    from enforcer.storage.marks.reader import HEAD_BYTES
     from enforcer.storage.paths import open_live
 
     with open_live(disks, device.dev, os.O_RDONLY | os.O_DIRECT) as disk:

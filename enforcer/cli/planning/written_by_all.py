@@ -182,7 +182,7 @@ def readable_devices(devices: tuple[Device, ...]) -> list[Device]:
 
 
 def _configured_sbd_disks(node: NodeSnapshot, warnings: list[str]) -> Iterator[MultiWriterDisk]:
-    from enforcer.storage.in_time import TimedCalls
+    from enforcer.storage.timed_calls import TimedCalls
 
     for name in sbd_settings.FILES:
         file = node.root / name.lstrip("/")
@@ -227,7 +227,7 @@ def _read_headers(
 
     ``program`` is empty for a device that was read and has no header.
     """
-    from enforcer.storage.in_time import TimedCalls
+    from enforcer.storage.timed_calls import TimedCalls
 
     in_time = TimedCalls(_READ_TIMEOUT_S)
     found: dict[tuple[ResourceId, ...], MultiWriterDisk] = {}
@@ -289,7 +289,7 @@ def _describe_other_use(node: NodeSnapshot, disks: DiskAccess, device: Device) -
 
     The result is empty if there is none, as before sbd create.
     """
-    from enforcer.storage.in_time import TimedCalls
+    from enforcer.storage.timed_calls import TimedCalls
 
     if _is_mounted(node, device):
         return "is mounted"

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from enforcer.cli.commands import selftest
 from enforcer.cli.planning import this_node
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
-from enforcer.cli.setup import confirm_cluster, etcd_checks, hold, protection, starting
+from enforcer.cli.setup import confirm_cluster, daemon_start, etcd_checks, hold, protection_plan
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.health import answers
@@ -28,7 +28,7 @@ from enforcer.install.kubernetes import files
 from enforcer.install.kubernetes.files import PlannedFile
 from enforcer.install.pair.services import START_OURS, Command, PairServices, Runner, run_command
 from enforcer.model.findings import format_names
-from enforcer.node.named import read_named
+from enforcer.node.named_lease_file import read_named
 from enforcer.policy.rules import can_refuse
 from enforcer.settings import Settings, StoreKind
 from enforcer.settings.changes import ApplyStep, change_of
@@ -40,7 +40,7 @@ from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 if TYPE_CHECKING:
-    from enforcer.stores.etcd.visit import EtcdClusterNodes
+    from enforcer.stores.etcd.preflight import EtcdClusterNodes
 
 _INCOMPATIBLE_OPTIONS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig")
 _FILE_OPTIONS = ("ca", "cert", "key", "password_file")
@@ -80,7 +80,7 @@ class _EtcdPlan:
     changes_cluster: bool
     commands: Sequence[Command]
     notes: Sequence[str]
-    protected: protection.ProtectionPlan
+    protected: protection_plan.ProtectionPlan
 
     @property
     def has_changes(self) -> bool:
@@ -108,7 +108,7 @@ def run(options: Namespace, output: Output, node: EtcdSetupHost | None = None) -
     client = ControlClient(options.socket)
     plan = _plan(options, node, client)
     if plan.protected.idle_stacks and not (options.yes or options.dry_run):
-        protection.offer_to_stop(plan.protected, Output(sys.stderr) if options.json else output)
+        protection_plan.offer_to_stop(plan.protected, Output(sys.stderr) if options.json else output)
         agreed, plan = plan.protected.commands, _plan(options, node, client)  # the answer may have taken hours
         if not {*plan.protected.commands} <= {*agreed}:
             raise EnforcerError("nothing was changed, because the node's stacks have changed", hint="run this again")
@@ -123,7 +123,7 @@ def run(options: Namespace, output: Output, node: EtcdSetupHost | None = None) -
         _show(plan, report)
     else:
         _apply(plan, node, report)
-        starting.wait_until_joined(client, StoreKind.ETCD, _JOIN_TIMEOUT_S)
+        daemon_start.wait_until_joined(client, StoreKind.ETCD, _JOIN_TIMEOUT_S)
         if holes := node.run_selftest(options.socket):
             hint = f"do not rely on this node; see enforcer selftest, and if the hole stays, {REPORT_IT}"
             raise EnforcerError(f"this node is set up, but the gate has a hole: {format_names(holes)}", hint=hint)
@@ -133,15 +133,15 @@ def run(options: Namespace, output: Output, node: EtcdSetupHost | None = None) -
         rebuilt = outcome.rebuilt
         for step in hold.as_steps(outcome):
             report.add(*step)
-    status = {} if options.dry_run else starting.status(client)
+    status = {} if options.dry_run else daemon_start.status(client)
     if options.json:
         changed = plan.has_changes or bool(rebuilt)
-        ending = protection.as_json(plan.protected.policy, plan.config, status)
+        ending = protection_plan.as_json(plan.protected.policy, plan.config, status)
         ending["others_record"] = plan.protected.others_on_trial
         output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done, **ending})
     else:
         output.line(for_terminal(_describe_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))
-        for line in () if options.dry_run else protection.last_lines(plan.protected.policy, plan.config, status):
+        for line in () if options.dry_run else protection_plan.last_lines(plan.protected.policy, plan.config, status):
             output.line(line)
     return Exit.OK
 
@@ -205,10 +205,10 @@ def _plan(options: Namespace, node: EtcdSetupHost, client: ControlClient) -> _Et
         wanted = etcd_files.plan_settings(options.config, keys, {})
     has_joined = Path(wanted.chosen.paths.state_dir, ETCD_FILE).exists()
     is_first = not has_joined or stated.get("kind") != StoreKind.ETCD
-    if is_first and (more := protection.settings_beside_pacemaker(node.root, wanted.file.path, has_session=True)):
+    if is_first and (more := protection_plan.settings_beside_pacemaker(node.root, wanted.file.path, has_session=True)):
         wanted = etcd_files.plan_settings(wanted.file.path, keys, more)
     config = wanted.chosen
-    starting.check_units(node.runner)
+    daemon_start.check_units(node.runner)
     found = etcd_checks.read_store(config)
     notes = [*etcd_checks.endpoint_notes(config, found), *etcd_checks.machine_warnings(node.root)]
     if found.members is not None:
@@ -217,10 +217,10 @@ def _plan(options: Namespace, node: EtcdSetupHost, client: ControlClient) -> _Et
         raise etcd_checks.no_such_cluster_error(config, found)
     if stated.get("cluster") != config.store.cluster:
         etcd_checks.check_luns_are_free(config, found, this_node.devices(node.root, config))
-    status = starting.status(client)
+    status = daemon_start.status(client)
     moves = confirm_cluster.is_needed(config, client)
     others = PeerRecords(config.node.name, found.members.records if found.members else (), found.leases)
-    protected = protection.plan(options, node.root, config, others, is_first=is_first)
+    protected = protection_plan.plan(options, node.root, config, others, is_first=is_first)
     policy, devices, kept = protected.policy, protected.node.devices, [*protected.kept]
     new = [*protected.files]  # before the settings: without it, the shipped policy refuses the LUNs that others see
     notes += protected.notes
@@ -250,7 +250,7 @@ def _commands(runner: Runner, status: Mapping[str, object], *, changed: bool, re
     on_etcd = text(mapping(status, "store"), "kind") == StoreKind.ETCD
     if restarts or not on_etcd or pending & {"store.cluster", "store.endpoints"}:
         return START_OURS
-    commands = [START_OURS[-1]] if starting.needs_start(runner) else []
+    commands = [START_OURS[-1]] if daemon_start.needs_start(runner) else []
     if changed or any(name.startswith("store") for name in texts(mapping(status, "files"), "not_reloaded")):
         commands.append(_RELOAD)
     return tuple(commands)
@@ -271,7 +271,7 @@ def _check_restart(config: Settings, status: Mapping[str, object], node: EtcdSet
     elif kind == StoreKind.SQLITE and any(named.token for named in read_named(Path(config.paths.run_dir))):
         raise EnforcerError("a named lease is held here, and etcd would not know it", hint="enforcer lease list")
     if node.root == Path("/"):
-        starting.check_unbound()
+        daemon_start.check_unbound()
 
 
 def _show(plan: _EtcdPlan, report: _StepLog) -> None:
@@ -320,7 +320,7 @@ def _report_uses(client: ControlClient, plan: _EtcdPlan, report: _StepLog) -> No
             report.add("holds", text(lease, "resource"))
     for name in waiting:
         report.add("note", f"{name} is in use, and has no lease yet; to see why: enforcer who")
-    for found in answers.findings(starting.status(client)):
+    for found in answers.findings(daemon_start.status(client)):
         if found.code in _EXISTING_USE_CODES:
             report.add("note", f"{found.message}; {found.remedy}")
 

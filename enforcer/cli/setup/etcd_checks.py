@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from enforcer.boot.fstab.check import SiteSettings, early_uses
 from enforcer.cli.doctor import node_checks
-from enforcer.cli.setup import starting
+from enforcer.cli.setup import daemon_start
 from enforcer.model.disks.resource import LOCAL_TRANSPORTS, Device
 from enforcer.model.findings import format_names
 from enforcer.model.lease import Holder
@@ -21,7 +21,7 @@ from enforcer.settings import Settings
 from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, PrerequisiteMissing, StoreUnavailable
 
 if TYPE_CHECKING:
-    from enforcer.stores.etcd.visit import EtcdClusterNodes, EtcdPreflight
+    from enforcer.stores.etcd.preflight import EtcdClusterNodes, EtcdPreflight
 
 _LEASE_DEFAULT_REMEDY = 'write multi_attached = "lease" into [defaults] on all nodes'
 
@@ -34,7 +34,7 @@ def check_kernel(*, loaded: bool) -> None:
     from enforcer.kernel import prerequisites, trial
     from enforcer.kernel.selftest import full
 
-    starting.check_switched_on()
+    daemon_start.check_switched_on()
     found = prerequisites.check()
     for item in (*found, *([] if loaded else trial.check(found))):
         if not item.ok:
@@ -52,7 +52,7 @@ def machine_warnings(root: Path) -> list[str]:
 def read_store(config: Settings) -> EtcdPreflight:
     """Read the state of etcd."""
     from enforcer.node import identity
-    from enforcer.stores.etcd.visit import run_preflight
+    from enforcer.stores.etcd.preflight import run_preflight
 
     try:
         return asyncio.run(

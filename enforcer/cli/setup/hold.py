@@ -12,9 +12,9 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.boot.hold import images, rebuilding, switch
-from enforcer.boot.hold.listing import COMMAND, SCRIPT
+from enforcer.boot.hold.hold_list import COMMAND, SCRIPT
 from enforcer.boot.hold.rebuilding import ImageRebuilder, run_tool
-from enforcer.cli import recorded
+from enforcer.cli import command_audit
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install import safe_boot
@@ -153,4 +153,6 @@ class _HoldCommand:
 
 
 def _record(option: str, state: str) -> None:
-    recorded.record_command(settings.load_for_repair(), f"enforcer setup {option}", f"the hold was switched {state}")
+    command_audit.record_command(
+        settings.load_for_repair(), f"enforcer setup {option}", f"the hold was switched {state}"
+    )

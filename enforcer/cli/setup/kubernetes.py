@@ -18,7 +18,7 @@ from enforcer.cli.planning import boot_check, this_node, written_by_all
 from enforcer.cli.planning.first_setup import policy_file
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.cli.redaction import Redactor
-from enforcer.cli.setup import confirm_cluster, hold, starting
+from enforcer.cli.setup import confirm_cluster, daemon_start, hold
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install import units
@@ -83,9 +83,9 @@ def _ask_identity(store: StoreSettings) -> tuple[str, list[str]]:
 
 
 def _ask_nodes(store: StoreSettings) -> list[NodeRecord]:
-    from enforcer.stores.kubernetes import visit
+    from enforcer.stores.kubernetes import preflight
 
-    return asyncio.run(visit.live_nodes(store))
+    return asyncio.run(preflight.live_nodes(store))
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +154,7 @@ def run(options: Namespace, output: Output, node: KubernetesSetupHost | None = N
         for command in commands:
             PairServices(node.runner).run(command)
             report("ran", shlex.join(command))
-        starting.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_TIMEOUT_S)
+        daemon_start.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_TIMEOUT_S)
         for step in hold.as_steps(hold.rebuild_images(options.socket, node.root)):
             report(*step)
     else:
@@ -228,7 +228,7 @@ def _this_node() -> KubernetesSetupHost:
         raise PermissionRefused("only root may read the kubelet's key and write settings", hint="run it with sudo")
     if not units.has_systemd():
         return KubernetesSetupHost(Path("/"), None)
-    starting.check_unbound()
+    daemon_start.check_unbound()
     return KubernetesSetupHost(Path("/"), run_command)
 
 
@@ -340,7 +340,7 @@ def _commands(runner: Runner, *, changed: bool, client: ControlClient) -> tuple[
 
     An earlier run may have stopped half way.
     """
-    starting.check_units(runner)
-    if changed or text(mapping(starting.status(client), "store"), "kind") != StoreKind.KUBERNETES:
+    daemon_start.check_units(runner)
+    if changed or text(mapping(daemon_start.status(client), "store"), "kind") != StoreKind.KUBERNETES:
         return ("systemctl", "daemon-reload"), *START_OURS
-    return START_OURS[-1:] if starting.needs_start(runner) else ()
+    return START_OURS[-1:] if daemon_start.needs_start(runner) else ()

@@ -15,12 +15,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.cli import recorded
+from enforcer.cli import command_audit
 from enforcer.cli.commands.drain import held_resources
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install.pair.services import run_command
-from enforcer.node.files import read_deadline
+from enforcer.node.run_files import read_deadline
 from enforcer.node.single_instance import is_locked
 from enforcer.settings.changes import ApplyStep
 from enforcer.settings.terms import without_terms
@@ -55,7 +55,7 @@ def run(options: Namespace, output: Output) -> int:
             notice = f"the old session runs out within {before_s:g} s, and no lease is granted meanwhile"
             output.line(notice, flush=True)
         _replace_session(client, run_dir, watchdog, 2 * before_s + _EXTRA_WAIT_S)
-        recorded.record_command(config, "enforcer store new-session", "this node's session was replaced")
+        command_audit.record_command(config, "enforcer store new-session", "this node's session was replaced")
         ttl_s = _ttl_s(client.ask("status"))
         if ttl_s != (wanted_s := _wanted_ttl_s(config, run_dir)):
             raise EnforcerError(f"the new session has a ttl of {ttl_s:g} s, not {wanted_s} s", hint="enforcer status")

@@ -21,7 +21,7 @@ from enforcer.cli.doctor import sanlock_checks
 from enforcer.cli.planning import boot_check, find_device, this_node
 from enforcer.cli.planning.first_setup import policy_file
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
-from enforcer.cli.setup import confirm_cluster, hold, protection, starting
+from enforcer.cli.setup import confirm_cluster, daemon_start, hold, protection_plan
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.install.kubernetes import files
@@ -54,13 +54,13 @@ class PairStep:
 class _PairPlan:
     steps: list[PairStep]
     config: Settings
-    protected: protection.ProtectionPlan
+    protected: protection_plan.ProtectionPlan
 
 
 def run(options: Namespace, output: Output, services: PairServices | None = None) -> int:
     """Run ``setup --pair``, and return the exit code. Raises EnforcerError."""
     _check_options(options)
-    starting.check_switched_on()
+    daemon_start.check_switched_on()
     services = services or PairServices()
     current = settings.load(as_written=True)
     io_timeout_s = _io_timeout_s(options, current)
@@ -103,14 +103,14 @@ def run(options: Namespace, output: Output, services: PairServices | None = None
     outcome = hold.rebuild_images(options.socket)
     for note in outcome.warnings:
         progress.line(f"Warning: {for_terminal(note, 2048)}")
-    status = starting.status(ControlClient(options.socket))
+    status = daemon_start.status(ControlClient(options.socket))
     if options.json:
         done = [*((_PAST_TENSE[step.verb], step.what) for step in steps), *hold.as_steps(outcome)]
         done += (("note", each) for each in plan.protected.notes)
-        ending = protection.as_json(plan.protected.policy, plan.config, status)
+        ending = protection_plan.as_json(plan.protected.policy, plan.config, status)
         output.json({"schema": 1, "done": [{"did": did, "what": what} for did, what in done], **ending})
         return Exit.OK
-    state, takeover = protection.last_lines(plan.protected.policy, plan.config, status)
+    state, takeover = protection_plan.last_lines(plan.protected.policy, plan.config, status)
     output.line(f"{for_terminal(current.node.name)} has joined as host id {options.host_id}. {state}")
     output.line("See whether your LUNs can be reserved: enforcer reservation test DEVICE")
     if options.host_id == disk.FIRST_HOST:
@@ -198,12 +198,12 @@ def _plan(device: str, options: Namespace, current: Settings, services: PairServ
     blank = disk.is_blank(area, current.node.name, options.host_id, joined_before=before)
     nodes, leases = ([], ()) if blank else disk.read_nodes_and_leases(area)
     is_first = not before or all(each.holder.node != current.node.name for each in nodes)
-    more = protection.settings_beside_pacemaker(services.root, file, has_session=False) if is_first else {}
+    more = protection_plan.settings_beside_pacemaker(services.root, file, has_session=False) if is_first else {}
     edit = settings_file.edit(file, current, {**wanted, **more})
     written = settings.parse(edit.text, str(edit.file), private=True)
     changes_cluster = confirm_cluster.is_needed(written, ControlClient(options.socket))
     others = PeerRecords(current.node.name, nodes, leases)
-    protected = protection.plan(options, services.root, written, others, is_first=is_first)
+    protected = protection_plan.plan(options, services.root, written, others, is_first=is_first)
     *first, last = services.sanlock_start_commands()
     steps = [
         *commands(protected.commands),

@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from enforcer.audit.read.log_reader import LogReader, may_be_mixed
 from enforcer.audit.read.reader import ALL
-from enforcer.audit.read.reading import LogReader, may_be_mixed
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import parse_time
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.util.errors import EnforcerError
 
 #: The tables show the first eight digits of an id, and an event's number has the first six.

@@ -9,7 +9,7 @@ from datetime import UTC, tzinfo
 
 from enforcer.audit.read.view import ALARMS, AuditRecord
 from enforcer.audit.sentence import to_local_time
-from enforcer.cli.views import words
+from enforcer.cli.views import record_text
 from enforcer.util.argparser import did_you_mean
 from enforcer.util.errors import UsageError
 
@@ -23,8 +23,8 @@ _BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
 def _why(record: AuditRecord, zone: tzinfo | None = None) -> str:
     """Format the reason with its most important part first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
-        return f"{record.holder.liveness}: {words.held_by(record.holder, record, zone)}"
-    message = words.describe_reason(record, zone)
+        return f"{record.holder.liveness}: {record_text.held_by(record.holder, record, zone)}"
+    message = record_text.describe_reason(record, zone)
     return _BOOT_ID.sub("", message) if "boot " in message else message
 
 
@@ -33,11 +33,11 @@ COLUMNS: dict[str, Callable[[AuditRecord], str]] = {
     "node": lambda r: r.node,
     "event": lambda r: r.id,
     "effect": lambda r: _EFFECTS.get(r.effect, r.effect[:6]) or (ALARM if r.kind in ALARMS else "note"),
-    "what": words.describe_request,
+    "what": record_text.describe_request,
     "why": _why,
-    "caller": words.describe_caller,
+    "caller": record_text.describe_caller,
     "rule": lambda r: r.rule or r.default,
-    "ms": lambda r: words.milliseconds(us) if 0 < (us := r.latency_us.get("total", 0)) < 1 << 63 else "",
+    "ms": lambda r: record_text.milliseconds(us) if 0 < (us := r.latency_us.get("total", 0)) < 1 << 63 else "",
     "kind": lambda r: r.kind,
     "device": lambda r: r.device_name,
     "lun": lambda r: " ".join(r.device.resources) if r.device else "",

@@ -12,8 +12,8 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
 from enforcer.audit.history.timeline import MARKS
-from enforcer.cli.viewer.filter import HtmlFilter
-from enforcer.cli.viewer.page import Block, Grid, IndexTable, Lanes, Legend, Paragraph, Tick
+from enforcer.cli.viewer.html_filter import HtmlFilter
+from enforcer.cli.viewer.page_model import Block, Grid, IndexTable, Lanes, Legend, Paragraph, Tick
 from enforcer.util.escape import PATH_LIMIT, for_terminal
 
 _TAGS = {"heading": "h3", "code": "pre"}

@@ -7,13 +7,13 @@ from collections import defaultdict, deque
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
 
-from enforcer.audit.history.doings import LoggedCommand, LoggedMount
-from enforcer.audit.read.reading import Batch
+from enforcer.audit.history.activity import LoggedCommand, LoggedMount
+from enforcer.audit.read.log_reader import Batch
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
 from enforcer.cli.viewer.mount_points import MountPointFiller
-from enforcer.cli.viewer.page import Block, Grid, Paragraph, format_time
+from enforcer.cli.viewer.page_model import Block, Grid, Paragraph, format_time
 
 _MAX_PER_KIND = 200  # records of one node
 _MAX_RECORDS = 3000

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from enforcer.audit.log_file import is_pipe
 from enforcer.audit.read import reader
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.view import AuditRecord
 from enforcer.util.errors import EnforcerError
 from enforcer.util.json_fields import text

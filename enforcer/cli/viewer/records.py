@@ -13,9 +13,9 @@ from operator import attrgetter
 from enforcer.audit.log_file import has_files, is_pipe
 from enforcer.audit.read import following
 from enforcer.audit.read.plain_lines import as_json
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
-from enforcer.cli.viewer.choice import SelectedLogs, print_notice, unread_messages
+from enforcer.cli.viewer.log_selection import SelectedLogs, print_notice, unread_messages
 from enforcer.cli.viewer.mount_points import MountPointFiller
 from enforcer.frontend.output import Output
 from enforcer.linux.presence import exists

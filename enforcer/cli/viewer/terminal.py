@@ -12,7 +12,7 @@ from rich.text import Text
 
 from enforcer.audit.history.timeline import MARKS, STEPS
 from enforcer.cli.viewer.fit import fitted, share_widths, width_of
-from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Paragraph
+from enforcer.cli.viewer.page_model import Block, Grid, Lanes, Legend, Paragraph
 from enforcer.cli.views.render import cell
 from enforcer.frontend import advice
 from enforcer.frontend.output import Output

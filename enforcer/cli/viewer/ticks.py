@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from itertools import count, takewhile
 
-from enforcer.cli.viewer.page import Tick
+from enforcer.cli.viewer.page_model import Tick
 
 _MAX_STEPS = 8  # steps between the two ends
 _HOUR = 3600

@@ -10,8 +10,8 @@ from textwrap import TextWrapper
 from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.viewer.columns import COLUMNS
 from enforcer.cli.viewer.fit import fitted, share_widths, width_of
-from enforcer.cli.viewer.now import TopRow, TopSnapshot
-from enforcer.cli.viewer.page import Paragraph, counted, format_time
+from enforcer.cli.viewer.page_model import Paragraph, counted, format_time
+from enforcer.cli.viewer.top_snapshot import TopRow, TopSnapshot
 
 _ORDERS: dict[str, Callable[[TopRow], tuple[object, ...]]] = {
     "trouble": lambda row: (not row.dead, not row.holders, row.resource),

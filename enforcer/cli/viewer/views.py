@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.audit.history.doings import ActivityCollector
+from enforcer.audit.history.activity import ActivityCollector
 from enforcer.audit.history.notes import NotedLine
 from enforcer.audit.history.outages import OutageTracker
 from enforcer.audit.history.readiness import ReadinessCollector, RuleReadiness
@@ -25,13 +25,13 @@ from enforcer.audit.history.timeline import Timeline, build_timeline, overlap_co
 from enforcer.audit.read import reader
 from enforcer.audit.read.decoding import decoder
 from enforcer.audit.read.line import Line
-from enforcer.audit.read.reading import LogReader
+from enforcer.audit.read.log_reader import LogReader
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.unread import UnreadRange, exit_status
-from enforcer.audit.read.wanted import RecordFilter
-from enforcer.cli.viewer import answers, choice
-from enforcer.cli.viewer.choice import SelectedLogs
+from enforcer.cli.viewer import log_selection, view_blocks
 from enforcer.cli.viewer.listings import LatestRecords, activity_blocks
-from enforcer.cli.viewer.page import Block, Paragraph
+from enforcer.cli.viewer.log_selection import SelectedLogs
+from enforcer.cli.viewer.page_model import Block, Paragraph
 from enforcer.cli.viewer.pager import paged
 from enforcer.frontend.output import Output
 from enforcer.util.argparser import did_you_mean
@@ -71,10 +71,10 @@ def run(options: Namespace, output: Output) -> int:
     """Show the named view, or all views if none is named. Raises EnforcerError."""
     views, names = options.view[:1] or ("summary", "timeline", "ready"), options.view[1:]
     # A lease may be older than the time that is asked about, so a timeline needs the whole log.
-    asked, (_, until) = choice.record_filter(options), choice.time_range(options)
+    asked, (_, until) = log_selection.record_filter(options), log_selection.time_range(options)
     with (
-        choice.open_logs(options, None if "timeline" in views else asked.since) as logs,
-        choice.resolved_filter(options, logs, asked) as wanted,
+        log_selection.open_logs(options, None if "timeline" in views else asked.since) as logs,
+        log_selection.resolved_filter(options, logs, asked) as wanted,
     ):
         scan = _scan_logs(options, logs, views, wanted)
         unread = logs.unread(wanted.since, until)
@@ -83,16 +83,16 @@ def run(options: Namespace, output: Output) -> int:
             logs.notes += [
                 f"The log of {node} begins with record {seq:,}; older ones are not here." for node, seq in begun
             ]
-        blocks = list(answers.scope_blocks(scan.scope, [*choice.unread_messages(unread), *logs.notes]))
+        blocks = list(view_blocks.scope_blocks(scan.scope, [*log_selection.unread_messages(unread), *logs.notes]))
         if not scan.scope.records and "summary" in views and not unread:
-            blocks.append(Paragraph(choice.explain_no_match(options, logs), "warning"))
+            blocks.append(Paragraph(log_selection.explain_no_match(options, logs), "warning"))
     found = {"schema": 1, **source_info(scan.scope, logs, unread)}
     ok, top, shows = True, len(blocks), False  # shows: the answer rests on records, not on their absence
     if "summary" in views:
         double = _double_uses(scan.seen, options, wanted)
         summary, places = scan.summing.result(), scan.seen.mount_points
         found |= {**asdict(summary), "double_uses": double, "mount_points": places}
-        blocks += answers.summary_blocks(summary, double=list(double), mount_points=places, complete=not unread)
+        blocks += view_blocks.summary_blocks(summary, double=list(double), mount_points=places, complete=not unread)
         shows = bool(double or summary.effects["refuse"] or summary.effects["would-refuse"])
     if "timeline" in views:
         masks = [*names, *(options.device or ())]
@@ -108,14 +108,14 @@ def run(options: Namespace, output: Output) -> int:
         found |= {"mounts": [x._asdict() for x in mounts], "commands": [x._asdict() for x in commands]}
         overlapping = {each.lun for each in held.luns if each.overlaps}
         blocks[at:at] = activity_blocks(mounts, commands, overlapping, 200 if options.html else 10)
-        blocks[at:at] = answers.timeline_blocks(
+        blocks[at:at] = view_blocks.timeline_blocks(
             held, leases=leases, complete=not unread, page=bool(options.html), volumes=scan.doings.volume_names()
         )
     rules = names or scan.trials.unready() if "ready" in views else []
     for rule, against, enforces in _objections(rules, scan.trials, options.socket):
         readiness = _readiness(scan, unread, rule, alone=bool(names), objected=bool(against.found))
         found |= {**asdict(readiness), "objections": [*map(asdict, against.found)], "doubts": against.warnings}
-        blocks += answers.readiness_blocks(readiness, scan.seen.mount_points, against, enforces_here=enforces)
+        blocks += view_blocks.readiness_blocks(readiness, scan.seen.mount_points, against, enforces_here=enforces)
         ok = ok and (readiness.ready or not names)
     if options.json:
         output.json(found)
@@ -136,7 +136,9 @@ def _with_unread(error: EnforcerError, unread: Sequence[UnreadRange]) -> Enforce
     """Add to "there is no such record" what was not read."""
     if not unread:
         return error
-    return EnforcerError("\n".join((*choice.unread_messages(unread), f"cannot tell: of those that were read, {error}")))
+    return EnforcerError(
+        "\n".join((*log_selection.unread_messages(unread), f"cannot tell: of those that were read, {error}"))
+    )
 
 
 def show(blocks: Sequence[Block], output: Output, *, pager: bool = False) -> None:
@@ -153,7 +155,7 @@ def _scan_logs(options: Namespace, logs: SelectedLogs, views: Sequence[str], wan
     """Go through the logs once, and decode only the keys that these views need."""
     by_disk = options.device or ("timeline" in views and options.view[1:])
     by_name = by_disk or options.caller or options.node_pid
-    outages, doings = OutageTracker(), ActivityCollector(*map(_seconds, choice.time_range(options)))
+    outages, doings = OutageTracker(), ActivityCollector(*map(_seconds, log_selection.time_range(options)))
     scan = _LogScan(LeaseSightings(examples=bool(by_disk), outages=outages), outages, doings)
     shape: type[Line] = NotedLine
     if by_disk:  # it has all names of a disk
@@ -167,7 +169,7 @@ def _scan_logs(options: Namespace, logs: SelectedLogs, views: Sequence[str], wan
     logs.reading = LogReader(decoder(shape, unused + (() if by_name else _FILTER_ONLY_KEYS)))
     batches = logs.batches(reader.ALL if "timeline" in views else wanted)
     if options.html and "ready" not in options.view[:1]:
-        disks = [reader.ALL.by_spellings(choice.spellings_of(name)) for name in options.view[1:]]
+        disks = [reader.ALL.by_spellings(log_selection.spellings_of(name)) for name in options.view[1:]]
         batches = scan.latest.watch(batches, wanted.by_any(disks))
     see = scan.seen.add_mount_points if list(views) == ["ready"] else scan.seen.add
 
@@ -190,7 +192,7 @@ def _double_uses(seen: LeaseSightings, options: Namespace, wanted: RecordFilter)
     Only times and ``--device`` can hide one.
     """
     luns = _lun_filter(seen, options.device, strict=False) if options.device else lambda _: True
-    since_s, until_s = map(_seconds, (wanted.since, choice.time_range(options)[1]))
+    since_s, until_s = map(_seconds, (wanted.since, log_selection.time_range(options)[1]))
     return overlap_counts(seen, since_s, until_s, luns)
 
 
@@ -200,7 +202,7 @@ def _seconds(moment: datetime | None) -> float:
 
 @_gc_disabled()
 def _timeline(scan: _LogScan, options: Namespace, masks: Sequence[str]) -> Timeline:
-    since_s, until_s = map(_seconds, choice.time_range(options))
+    since_s, until_s = map(_seconds, log_selection.time_range(options))
     return build_timeline(
         scan.seen,
         since_s,
@@ -218,11 +220,11 @@ def _lun_filter(seen: LeaseSightings, masks: Sequence[str], *, strict: bool = Tr
     """
     names = {(key[0], key[0]) for key in seen.spans} | {(note.resource, note.resource) for note in seen.conflicts}
     for (resources, _), line in seen.examples.items():
-        names |= {(name, resource) for name in choice.MASK_FILTERS["device"](line) for resource in resources}
+        names |= {(name, resource) for name in log_selection.MASK_FILTERS["device"](line) for resource in resources}
     names |= {(resource.partition("/")[0], resource) for _, resource in names}
     found = set[str]()
     for mask in masks:
-        forms = (*choice.spellings_of(mask), mask.lower(), f"wwn-{mask.lower()}", f"name:{mask}")
+        forms = (*log_selection.spellings_of(mask), mask.lower(), f"wwn-{mask.lower()}", f"name:{mask}")
         luns = {resource.partition("/")[0] for name, resource in names if any(fnmatchcase(name, x) for x in forms)}
         if strict and not luns:
             message = f"no record is about {mask}{did_you_mean(mask, {name for name, _ in names})}"
@@ -247,7 +249,7 @@ def _objections(
     except (EnforcerError, OSError):
         policy = None  # then the log alone tells which disks a rule has
     for rule in rules:
-        own = policy if policy and (policy.rule(rule) or rule in answers.DEFAULTS) else None
+        own = policy if policy and (policy.rule(rule) or rule in view_blocks.DEFAULTS) else None
         against = objections.against_logged_rule(own, node, rule, trials.judged_by(rule), trials.conflicts)
         yield rule, against, bool(own and (found := own.rule(rule)) and found.mode == "enforce")
 

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from enforcer.audit.read.view import parse_time
 from enforcer.audit.sentence import to_local_time
-from enforcer.cli.views.narrow import NarrowTable
+from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from enforcer.health import answers
 from enforcer.linux.switch import is_off
+from enforcer.model.default_paths import DETACHED
 from enforcer.model.findings import CODES, Finding, Severity, StatusHeadline
-from enforcer.model.places import DETACHED
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, number, text

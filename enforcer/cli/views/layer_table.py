@@ -12,8 +12,8 @@ from typing import Final
 from rich.console import RenderableType
 from rich.text import Text
 
-from enforcer.cli.doubt import uncertainty_reason
-from enforcer.cli.views.narrow import NarrowTable
+from enforcer.cli.uncertainty import uncertainty_reason
+from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell, fencing_advice, pool_tables, reservation_tables, why_unidentified
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 

@@ -11,7 +11,7 @@ from rich.text import Text
 from enforcer.audit.read.view import parse_time
 from enforcer.audit.sentence import to_local_time
 from enforcer.cli.views.event_lines import format_caller, format_targets
-from enforcer.cli.views.narrow import NarrowTable
+from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell
 from enforcer.model.disks.resource import ResourceId
 from enforcer.policy.checks import spellings

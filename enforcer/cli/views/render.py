@@ -12,10 +12,10 @@ from rich.text import Text
 
 from enforcer.audit.read.view import parse_time
 from enforcer.audit.sentence import to_local_time
-from enforcer.cli import doubt as cli_doubt
+from enforcer.cli import uncertainty as cli_doubt
 from enforcer.cli.views.liveness import liveness
-from enforcer.cli.views.narrow import NarrowTable
-from enforcer.cli.views.words import Explanation, waiting_caller
+from enforcer.cli.views.narrow_table import NarrowTable
+from enforcer.cli.views.record_text import Explanation, waiting_caller
 from enforcer.frontend import advice
 from enforcer.util.escape import PATH_LIMIT, for_terminal
 from enforcer.util.json_fields import mapping, mappings, number, text, texts

@@ -17,7 +17,7 @@ from typing import Any
 
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import is_on_volumes, volume_name

@@ -42,12 +42,12 @@ from enforcer.model.disks.volumes import is_change, is_on_volumes, is_volume
 from enforcer.model.lease import HOST, Denied, HeldLease, LeaseStatus, Liveness
 from enforcer.model.request_clock import during, own_timeouts, remaining_s
 from enforcer.storage.commands.access import require_access
-from enforcer.storage.commands.not_now import is_transient, retry_until_ready
+from enforcer.storage.commands.transient_errors import is_transient, retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
-from enforcer.storage.marks import local, lvm, marks, medium, ocfs2, recovery, reservation
-from enforcer.storage.marks.local import LocalNames
-from enforcer.storage.marks.look import read_all_marks
+from enforcer.storage.marks import local_names, lvm, marks, medium, ocfs2, recovery, reservation
+from enforcer.storage.marks.local_names import LocalNames
 from enforcer.storage.marks.marks import Mark, MarkObjection, MarkOwners, SilenceFact
+from enforcer.storage.marks.reader import read_all_marks
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError
 
@@ -155,7 +155,7 @@ class MarkChecker:
 
         ``is_unreserved()`` is true if their reservations need not be read now.
         """
-        local_identity = functools.cache(lambda: local.read_local_names(self._node, root=self._disks.root))
+        local_identity = functools.cache(lambda: local_names.read_local_names(self._node, root=self._disks.root))
         media = self._media(wanted)
         read_s, starts = dict[DevNum, float](), dict[DevNum, bytes]()
         # A reservation is of the whole LUN, so the disk below a volume tells it.

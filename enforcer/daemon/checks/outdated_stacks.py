@@ -12,9 +12,9 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import GuardLeaseState, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState, most_specific
 from enforcer.daemon.devices.outdated_stacks import OutdatedLayer, OutdatedStacks
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables

@@ -20,15 +20,15 @@ from functools import partial
 from subprocess import SubprocessError
 from typing import Any
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import covers
+from enforcer.daemon.devices.guard.guard_leases import covers
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import volume_name
 from enforcer.storage import caches, parttable, paths
 from enforcer.storage.caches import PartitionTableDigest
 from enforcer.storage.commands.access import require_access
-from enforcer.storage.commands.not_now import is_transient, retry_until_ready
+from enforcer.storage.commands.transient_errors import is_transient, retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
 from enforcer.util.errors import EnforcerError
 

@@ -24,7 +24,7 @@ from enforcer.model.request_clock import wait_s
 from enforcer.node import lingering
 from enforcer.storage.commands import inquiry
 from enforcer.storage.commands.inquiry import DiskPath
-from enforcer.storage.commands.not_now import is_transient
+from enforcer.storage.commands.transient_errors import is_transient
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.util.errors import EnforcerError
 

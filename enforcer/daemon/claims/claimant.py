@@ -16,9 +16,9 @@ from dataclasses import replace
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.mark_peers import silent_enforcing_peers
 from enforcer.daemon.claims import peers
+from enforcer.daemon.claims.claim_file import ClaimFile, Sets, StoredClaims
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.claims.own_luns import OwnLuns
-from enforcer.daemon.claims.signs import MobilityScanner
-from enforcer.daemon.claims.stored import ClaimFile, Sets, StoredClaims
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 from enforcer.model.deadlines import SECOND_NS

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 

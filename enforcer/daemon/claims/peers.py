@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 
-from enforcer.daemon.claims.stored import Sets
+from enforcer.daemon.claims.claim_file import Sets
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
 from enforcer.model.disks.disk_claims import ClaimKind

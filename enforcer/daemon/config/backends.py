@@ -18,7 +18,7 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.volume_groups import active_groups, group_of
 from enforcer.daemon.leases.promises import Promises
-from enforcer.daemon.requests.stages.consent import locate
+from enforcer.daemon.requests.stages.manager_stage import locate
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.lease import SELF_FENCING, Guarantee, Holder
@@ -28,7 +28,7 @@ from enforcer.node.identity import node_name, read_session
 from enforcer.node.keeper_state import running_ttl_s
 from enforcer.settings import Settings, StoreKind, ViewKind, membership
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.stores.board import ConflictBoard, HasConflictBoard, LocalConflictBoard
+from enforcer.stores.conflict_board import ConflictBoard, HasConflictBoard, LocalConflictBoard
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.mount_board import HasMountBoard, MountBoard
 
@@ -99,8 +99,8 @@ def make_store(
             cast("KubernetesApi", access), me, store.deadlines(), run_dir, lambda: read_session(run_dir)[0]
         )
     if access is not None:
-        from enforcer.stores.etcd.same_cluster import VerifyingClient
         from enforcer.stores.etcd.store import EtcdStore
+        from enforcer.stores.etcd.verifying_client import VerifyingClient
 
         return EtcdStore(
             VerifyingClient(cast("EtcdAccess", access), state_dir, store.cluster, me.node, grants=True),

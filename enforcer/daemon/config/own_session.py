@@ -6,12 +6,12 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.kernel.tables import Tables
 from enforcer.model.deadlines import ROUND_S
-from enforcer.node.files import read_deadline
 from enforcer.node.identity import read_session
 from enforcer.node.keeper_state import running_ttl_s
+from enforcer.node.run_files import read_deadline
 from enforcer.node.session import SLACK_S, SessionFacts
 from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings, StoreKind
@@ -89,5 +89,5 @@ class OwnSession:
                 else None,
                 "detail": problem,
             },
-            "lost": report.describe_session_loss(self._run_dir, self.worst_takeover_s()),
+            "lost": descriptions.describe_session_loss(self._run_dir, self.worst_takeover_s()),
         }

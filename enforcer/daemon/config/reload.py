@@ -22,7 +22,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.node import guarantee_offer
 from enforcer.policy import parse
-from enforcer.policy.checks import never
+from enforcer.policy.checks import mask_warnings
 from enforcer.policy.document import Problem
 from enforcer.policy.parse import PolicyErrors
 from enforcer.policy.rules import Implicit, Policy, as_audit_only
@@ -110,7 +110,7 @@ class DaemonConfiguration:
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""
-        found = dict.fromkeys((*settings.warnings, *never.warnings(policy)))
+        found = dict.fromkeys((*settings.warnings, *mask_warnings.warnings(policy)))
         for problem in found:
             if problem not in self._warned:
                 log.warning("%s", for_terminal(problem.for_journal(), 2048))

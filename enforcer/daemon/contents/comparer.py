@@ -12,12 +12,12 @@ from dataclasses import replace
 from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, Leased, PeerDisk
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
-from enforcer.daemon.contents.stored import ComparisonFile
+from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import REREAD_S, TrackedDisk, TrackedDisks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import ComparisonProgress
-from enforcer.daemon.leases.store_state import StoreHealth
-from enforcer.daemon.requests.stages.compared_disks import DiskUncertainty
+from enforcer.daemon.leases.store_health import StoreHealth
+from enforcer.daemon.requests.stages.compared_disk_stage import DiskUncertainty
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.deadlines import ROUND_S, SECOND_NS

@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.peers.other_names import DRBD, GIVEN

@@ -24,7 +24,7 @@ from pathlib import Path
 
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
-from enforcer.daemon.base.portions import BATCH_SIZE, in_batches
+from enforcer.daemon.base.batches import BATCH_SIZE, in_batches
 from enforcer.daemon.control.command_users import Notice, attribute_to_user
 from enforcer.daemon.control.events import EventPublisher
 from enforcer.linux.files import reserve

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.device_uses import DeviceUses
 from enforcer.daemon.devices.guard.guard_table import GuardTable

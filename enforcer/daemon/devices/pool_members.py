@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, most_specific
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.lease import Lease

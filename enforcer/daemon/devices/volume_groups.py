@@ -16,8 +16,8 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.identity import names
 from enforcer.storage.marks import lvm
-from enforcer.storage.marks.look import HEAD_BYTES
 from enforcer.storage.marks.marks import DamagedMark
+from enforcer.storage.marks.reader import HEAD_BYTES
 from enforcer.storage.paths import open_live
 
 LABEL_WAIT = WaitPolicy(2.0, step="the LVM label of {}")

@@ -13,7 +13,7 @@ from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.health.dump_target import leased_targets
-from enforcer.daemon.reporting.look_results import CheckResults
+from enforcer.daemon.reporting.check_results import CheckResults
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.findings import Finding
 from enforcer.policy.rules import Policy

@@ -13,7 +13,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping
 
 from enforcer.boot.fstab.layers import VOLUME, HeldLayer
-from enforcer.boot.hold.listing import dashed
+from enforcer.boot.hold.hold_list import dashed
 from enforcer.boot.hold.survey import as_device
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer

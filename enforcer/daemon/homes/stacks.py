@@ -14,8 +14,8 @@ from pathlib import Path
 from enforcer.boot.fstab.layers import BCACHE, MD, VOLUME, HeldLayer
 from enforcer.boot.hold import udev
 from enforcer.boot.hold.exposure import ExposureCheck
+from enforcer.boot.hold.hold_list import HoldList, dashed
 from enforcer.boot.hold.lines import is_leased_whole
-from enforcer.boot.hold.listing import HoldList, dashed
 from enforcer.boot.hold.md_settings import uuid_digits
 from enforcer.boot.hold.members import MemberKind, MemberMetadata
 from enforcer.boot.hold.survey import EnforcedStack, HoldSurvey

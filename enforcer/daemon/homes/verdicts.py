@@ -19,7 +19,7 @@ from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.daemon.homes.tracker import HomeTracker
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Liveness
 from enforcer.stores.claims import make_refusal, may_take_over

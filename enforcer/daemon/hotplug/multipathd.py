@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.linux.processes import run_async
 from enforcer.linux.processes.trusted_programs import untrusted_reason
 from enforcer.model.intent import Effect, Intent, Verdict

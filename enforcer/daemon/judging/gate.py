@@ -26,7 +26,7 @@ from enforcer.kernel.program import AttachedGate
 from enforcer.kernel.protection import GateProtection, describe_gap, mount_of, parts_of, parts_without_unique_ids
 from enforcer.kernel.tables import Tables
 from enforcer.kernel.upcall import UpcallServer
-from enforcer.node.files import read_heartbeat
+from enforcer.node.run_files import read_heartbeat
 from enforcer.policy.rules import Implicit, Policy
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Protocol
 
-from enforcer.daemon.judging.answer_in_time import DeadlineJudge
+from enforcer.daemon.judging.deadline_judge import DeadlineJudge
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import AskEntry, Request

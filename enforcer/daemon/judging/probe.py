@@ -17,7 +17,7 @@ from pathlib import Path
 
 from enforcer.kernel import hooks
 from enforcer.kernel.selftest import PHANTOM, PHANTOM_PATH
-from enforcer.kernel.selftest.ways import ACCESS_METHODS, MethodUnavailable, SelfTestTarget
+from enforcer.kernel.selftest.access_methods import ACCESS_METHODS, MethodUnavailable, SelfTestTarget
 from enforcer.util.errors import REPORT_IT, EnforcerError, PrerequisiteMissing
 
 TIMEOUT_S = 30

@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from enforcer.daemon.devices.catalogue import Catalogue
+from enforcer.daemon.leases.grant.acquirer import PERMIT_NS
 from enforcer.daemon.leases.grant.sharing import LeaseTerms, terms_for_existing_use
-from enforcer.daemon.leases.grant.taking import PERMIT_NS
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.disks.resource import Device, Mode, UseKind
 from enforcer.model.intent import Source, Verdict

@@ -21,9 +21,9 @@ from weakref import WeakValueDictionary
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests.request import GO_ON, Request, Stage
-from enforcer.daemon.requests.stages.agreement import last_try_ns
-from enforcer.daemon.requests.volume_words import all_blockers_live
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.requests.stages.agreement_stage import last_try_ns
+from enforcer.daemon.requests.volume_messages import all_blockers_live
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import Device, DevNum, Mode, UseKind
 from enforcer.model.intent import Effect, Source, Verdict
@@ -31,7 +31,7 @@ from enforcer.model.lease import CLAIM
 from enforcer.model.workload import READ_ONLY_MANY
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import read_only
-from enforcer.storage.commands.not_now import retry_until_ready
+from enforcer.storage.commands.transient_errors import retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.filesystems import journals
 from enforcer.storage.marks import medium

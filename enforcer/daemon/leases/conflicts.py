@@ -23,7 +23,7 @@ from enforcer.daemon.devices.peers.stack_names import StackNames, disk_of, group
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.lease import Denied, Holder, LeaseStatus
-from enforcer.stores.board import ConflictBoard, DoubleUse, HasConflicts
+from enforcer.stores.conflict_board import ConflictBoard, DoubleUse, HasConflicts
 from enforcer.stores.interface import StoreReader
 
 log = logging.getLogger(__name__)

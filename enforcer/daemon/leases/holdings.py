@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState, covers_extents, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, covers_extents, most_specific
 from enforcer.model.disks.extents import union, within
 from enforcer.model.disks.pools import Pool, is_pool, pools_in
 from enforcer.model.disks.resource import Device, Mode, ResourceId, UseKind

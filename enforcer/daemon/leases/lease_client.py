@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 
-from enforcer.daemon.leases.session_life import SessionLiveness
+from enforcer.daemon.leases.session_liveness import SessionLiveness
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import Denied, HeldLease, Holder, Lease, LeaseStatus, Liveness
 from enforcer.stores.interface import LeaseStore

@@ -2,7 +2,7 @@
 """Leases of this node: taken before the first use, kept as long as anything uses them, given back after the last.
 
 What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores.
-``taking.py`` takes the leases, and ``releases.py`` gives them back. ``lease_parts.py`` builds the parts.
+``acquirer.py`` takes the leases, and ``releaser.py`` gives them back. ``lease_parts.py`` builds the parts.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import GuardLeaseState, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState, most_specific
+from enforcer.daemon.leases.grant.acquirer import MAX_POOLS, LeaseAcquirer
 from enforcer.daemon.leases.grant.adoption import AdoptionNote, adopt_with_facts
 from enforcer.daemon.leases.grant.disk_checks import DiskChecks
 from enforcer.daemon.leases.grant.lease_need import LeaseNeed
 from enforcer.daemon.leases.grant.sharing import EXCLUSIVE, LeaseTerms, terms_for_existing_use
-from enforcer.daemon.leases.grant.taking import MAX_POOLS, LeaseAcquirer
 from enforcer.daemon.leases.grant.usable import make_usable
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.ledger import LeaseLedger
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.leases.release.kept_leases import KeptLeases
-from enforcer.daemon.leases.release.releases import LeaseReleaser
+from enforcer.daemon.leases.release.releaser import LeaseReleaser
 from enforcer.daemon.leases.store_comparison import StoreComparison
 from enforcer.daemon.leases.waivers import Waivers
 from enforcer.daemon.usage.counts import UseCounts

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.leases.grant.others_leases import PeerLeases
+from enforcer.daemon.leases.grant.peer_leases import PeerLeases
 from enforcer.daemon.leases.holdings import Holdings, OwnLease
 from enforcer.daemon.leases.lun_locks import LunLocks
 from enforcer.daemon.reservations.lease_reservations import Reservations

@@ -28,20 +28,22 @@ from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.catalogue import Catalogue
-from enforcer.daemon.devices.guard.grips import GuardLeaseState, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState, most_specific
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.ledger import PromiseNotWrittenError
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.linux import nvme_sysfs
-from enforcer.linux.files import room
+from enforcer.linux.files import disk_space
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.disks.volumes import METADATA, WISHES, child_resource, is_change
 from enforcer.model.guarantee import CutReadiness, GuaranteeOffer
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.lease_names import is_name
-from enforcer.node.files import (
+from enforcer.node.guarantee_offer import GOING_TO_SLEEP, current_offer, is_withdrawn, sleep_has_begun
+from enforcer.node.identity import read_tiers
+from enforcer.node.run_files import (
     Promise,
     _read_held,
     promise_text,
@@ -53,8 +55,6 @@ from enforcer.node.files import (
     revoker_problem,
     write_promise_texts,
 )
-from enforcer.node.guarantee_offer import GOING_TO_SLEEP, current_offer, is_withdrawn, sleep_has_begun
-from enforcer.node.identity import read_tiers
 from enforcer.storage import sysfs
 from enforcer.storage.identity.system import SWAP
 from enforcer.util.clock import boot_ns
@@ -184,7 +184,7 @@ class Promises:
         if all(is_name(r.lun) or r.lun == WISHES for r in resources):
             return True  # a name has its own file, and nothing is written under a wish
         self._expected_until_ns.update(dict.fromkeys(resources, boot_ns() + _GRANT_EXPECTED_NS))
-        if room.predict_space_error(self._run_dir):
+        if disk_space.predict_space_error(self._run_dir):
             self._written = None  # write in any case: a lease whose promise cannot be written would be of no use
         try:
             self._update(())

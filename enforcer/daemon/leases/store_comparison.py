@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import logging
 
-from enforcer.daemon.base.portions import BATCH_SIZE, in_batches
+from enforcer.daemon.base.batches import BATCH_SIZE, in_batches
 from enforcer.daemon.checks.caches import CacheInvalidator
 from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.leases.grant.adoption import is_disk
-from enforcer.daemon.leases.grant.others_leases import LeasesOnLun
+from enforcer.daemon.leases.grant.peer_leases import LeasesOnLun
 from enforcer.daemon.leases.holdings import granted_ns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.ledger import LeaseLedger

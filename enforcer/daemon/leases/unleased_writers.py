@@ -12,7 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.leases.holdings import OwnLease

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from enforcer.daemon.leases.ledger import LeaseLedger
-from enforcer.daemon.leases.session_life import SessionLiveness
+from enforcer.daemon.leases.session_liveness import SessionLiveness
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 

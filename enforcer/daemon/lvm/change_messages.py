@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from enforcer.daemon.devices.peers.copies import with_copy_remedy
 from enforcer.daemon.lvm.needs import LvmCommandNeed
-from enforcer.daemon.requests import volume_words
+from enforcer.daemon.requests import volume_messages
 from enforcer.daemon.requests.request import Request
 from enforcer.model.disks.volumes import is_change, is_volume
 from enforcer.model.intent import Source, Verdict
@@ -34,8 +34,8 @@ def with_lvm_message(verdict: Verdict, command: LvmCommand, need: LvmCommandNeed
     """Return the verdict on a command, in LVM's terms if leases block it."""
     used = [held.lease.resource for held in verdict.blocking if is_volume(held.lease.resource)]
     volume = next((name for resource, name in need.volumes.items() if any(map(resource.overlaps, used))), "")
-    if volume_words.all_blockers_live(verdict):
-        verdict = volume_words.reword_change_refusal(verdict, need.group, command.name, need.volumes)
+    if volume_messages.all_blockers_live(verdict):
+        verdict = volume_messages.reword_change_refusal(verdict, need.group, command.name, need.volumes)
     elif verdict.blocking:
         verdict = replace(verdict, reason=f"{need.group}/{volume}".rstrip("/") + f": {verdict.reason}")
     whole = [r for held in verdict.blocking if not is_volume(r := held.lease.resource) and not is_change(r)]

@@ -18,7 +18,7 @@ from enforcer.daemon.lvm.handovers import partners
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import HeldLease, Holder, Lease
 from enforcer.storage.usage.write_counts import WriteCounts
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 
 WROTE = "wrote"  # a fact of the heir's message: the token of its lease
 

@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.request_clock import own_timeouts
-from enforcer.storage.commands.not_now import retry_until_ready
+from enforcer.storage.commands.transient_errors import retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.lvm.metadata import BadMetadata, VolumeGroupMetadata

@@ -19,7 +19,7 @@ from enforcer.daemon.lvm.guest_wishes import OwnGuestWishes
 from enforcer.daemon.lvm.handovers import RESERVED, UNRESERVE
 from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages import agreement
+from enforcer.daemon.requests.stages import agreement_stage
 from enforcer.daemon.usage.counts import PROGRAM_NS, process_name
 from enforcer.model.disks.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.disks.volumes import volume_name
@@ -103,7 +103,7 @@ class HelperVolumes:
                     return await self._acquire(request, helper, device, source)
             elif helper.tied:
                 await self._wishes.publish(request.number, source.resource, qemu, pid)
-            if not (helper.tied and qemu.may_be_target) or boot_ns() >= agreement.last_try_ns(request):
+            if not (helper.tied and qemu.may_be_target) or boot_ns() >= agreement_stage.last_try_ns(request):
                 if offered:
                     reason = "another process here has taken its hand-over"
                     return Denied(
@@ -113,7 +113,7 @@ class HelperVolumes:
                 by_hand = f"enforcer handover {volume_name(device) or source.resource} --to {self._client.me.node}"
                 return Denied(LeaseStatus.ELSEWHERE, reason, remedy=f"migrate again after this on {node}: {by_hand}")
             request.wait_reason = f"the volume of this guest's helper is in use on {node}"
-            await asyncio.sleep(agreement.SOON_POLL_S)
+            await asyncio.sleep(agreement_stage.SOON_POLL_S)
         return None
 
     async def _writers_elsewhere(self, device: Device) -> list[HeldLease]:

@@ -19,7 +19,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.volume_loads import VolumeLoad, VolumeTable
 from enforcer.daemon.leases.leases import Leases

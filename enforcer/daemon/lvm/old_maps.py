@@ -16,7 +16,7 @@ from functools import partial
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.checks.grant_reads import GrantReads
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.volume_loads import VolumeTable

@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.holdings import OwnLease

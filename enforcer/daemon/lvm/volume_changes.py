@@ -17,16 +17,16 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 
-from enforcer.daemon.leases.grant.for_tables import TableLeaseTerms
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
+from enforcer.daemon.leases.grant.table_terms import TableLeaseTerms
 from enforcer.daemon.lvm.change_messages import CommandRefusals, with_lvm_message
 from enforcer.daemon.lvm.needs import LvmCommandNeed
 from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.lvm.volume_uses import LEAVING_NS
-from enforcer.daemon.requests import callers, volume_words
+from enforcer.daemon.requests import callers, volume_messages
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages.agreement import SOON_POLL_S, SOON_S, AgreementStage, last_try_ns
-from enforcer.daemon.requests.stages.consent import starting_agent_pid
+from enforcer.daemon.requests.stages.agreement_stage import SOON_POLL_S, SOON_S, AgreementStage, last_try_ns
+from enforcer.daemon.requests.stages.manager_stage import starting_agent_pid
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.disks.volumes import METADATA, child_resource, is_change, is_volume, parent_resource
@@ -182,7 +182,7 @@ class VolumeChangeStage:
             await asyncio.sleep(SOON_POLL_S)
 
     async def _clears_soon(self, request: Request, group: str, refusal: Verdict) -> bool:
-        if not volume_words.all_blockers_live(refusal):
+        if not volume_messages.all_blockers_live(refusal):
             return False
         if not any(is_change(held.lease.resource) for held in refusal.blocking):
             return boot_ns() - request.entry.asked_ns < LEAVING_NS

@@ -16,7 +16,7 @@ from enforcer.daemon.lvm.hidden_parts import HiddenParts
 from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.lvm.volume_uses import is_blocker_leaving, old_map_refusal
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages.agreement import AgreementStage
+from enforcer.daemon.requests.stages.agreement_stage import AgreementStage
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.disks.volumes import is_volume
 from enforcer.model.intent import Effect, Source, Verdict

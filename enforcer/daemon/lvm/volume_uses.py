@@ -16,8 +16,8 @@ from enforcer.daemon.lvm.handovers import RESERVED, UNRESERVE
 from enforcer.daemon.lvm.helper_volumes import HelperVolumes
 from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages.agreement import AgreementStage
-from enforcer.daemon.requests.volume_words import all_blockers_live, reword_restore_refusal
+from enforcer.daemon.requests.stages.agreement_stage import AgreementStage
+from enforcer.daemon.requests.volume_messages import all_blockers_live, reword_restore_refusal
 from enforcer.daemon.usage.counts import process_name
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Device, ResourceId, UseKind

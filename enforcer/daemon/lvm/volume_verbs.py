@@ -6,12 +6,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.control.server import Answer
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.lvm.handovers import Handovers
 from enforcer.daemon.lvm.parts import VolumeParts
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.model.disks import disk_facts, extents
 from enforcer.model.disks.resource import Device, ResourceSet
 from enforcer.model.disks.volumes import METADATA, VOLUME, has_volume_extents, is_change, is_volume, volume_name
@@ -150,4 +150,4 @@ def _sectors(volumes: Sequence[Volume], disks: Mapping[str, Device]) -> dict[str
 def _by_node(leases: Sequence[HeldLease]) -> list[Answer]:
     """Return the oldest lease of each node."""
     oldest = {h.lease.holder.node: h for h in sorted(leases, key=lambda h: h.lease.since, reverse=True)}
-    return [report.describe_lease(held) for _, held in sorted(oldest.items())]
+    return [descriptions.describe_lease(held) for _, held in sorted(oldest.items())]

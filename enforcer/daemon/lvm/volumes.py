@@ -16,7 +16,7 @@ from enforcer.daemon.lvm.volume_tables import VolumeTableStage
 from enforcer.daemon.lvm.volume_uses import VolumeUseStage
 from enforcer.daemon.lvm.volume_verbs import VolumeVerbs
 from enforcer.daemon.requests.judge import VolumeStages
-from enforcer.daemon.requests.stages.agreement import AgreementStage
+from enforcer.daemon.requests.stages.agreement_stage import AgreementStage
 from enforcer.storage.guests.managers import GuestManagers
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.config.backends import make_mount_board
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.mounts.mounts import MountTracker
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord

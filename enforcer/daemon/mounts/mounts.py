@@ -17,8 +17,8 @@ from enum import StrEnum
 from pathlib import Path
 
 from enforcer.audit.record import stamp
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.base.ticks import next_tick, wait_until
 from enforcer.daemon.control.events import EventPublisher
 from enforcer.daemon.devices.devices import Devices

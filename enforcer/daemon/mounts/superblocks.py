@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent
 from enforcer.kernel.tables import Tables

@@ -15,10 +15,10 @@ from typing import Any
 from enforcer.daemon.control.server import Answer, ControlPeer
 from enforcer.daemon.named_leases import owner_process
 from enforcer.daemon.named_leases.leases import GRACE_S, NamedLeaseRequest, NamedLeases
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.model.lease import HeldLease, Holder
 from enforcer.model.lease_names import name_of
-from enforcer.node.named import NamedLeaseEntry
+from enforcer.node.named_lease_file import NamedLeaseEntry
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError, LeaseLost, LeaseTaken, UsageError
 
@@ -100,7 +100,7 @@ class LeaseVerbs:
             "name": name,
             "here": here,
             "pid": own.pid if own is not None and here else 0,
-            **report.describe_lease(held),
+            **descriptions.describe_lease(held),
         }
 
 

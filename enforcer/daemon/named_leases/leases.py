@@ -32,10 +32,10 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.guarantee import CutReadiness
 from enforcer.model.lease import Claim, Granted, Guarantee, LeaseStatus, Liveness
 from enforcer.model.lease_names import name_of, resource_of
-from enforcer.node import groups
-from enforcer.node.files import read_deadline, revoker_problem
+from enforcer.node import cgroups
 from enforcer.node.guarantee_offer import current_offer
-from enforcer.node.named import NAMED, NamedLeaseEntry, read_named, write_named
+from enforcer.node.named_lease_file import NAMED, NamedLeaseEntry, read_named, write_named
+from enforcer.node.run_files import read_deadline, revoker_problem
 from enforcer.stores.interface import StoreReader, WaitsToJoin
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, LeaseTaken, StoreUnavailable
@@ -175,7 +175,7 @@ class NamedLeases:
             entry.named = NamedLeaseEntry(name, pid=request.owner.pid, began=request.owner.start_ticks)
         if request.command:
             promised = self._offer() is Guarantee.CUT
-            entry.named = replace(entry.named, group=str(groups.create_group(request.owner.pid)), promised=promised)
+            entry.named = replace(entry.named, group=str(cgroups.create_group(request.owner.pid)), promised=promised)
         self._add_entry(entry)
         return entry
 
@@ -280,14 +280,14 @@ class NamedLeases:
         group, kill_ns = Path(entry.named.group), boot_ns()
         if not entry.lost:
             kill_ns += int(GRACE_S * 1e9)
-            groups.terminate(group)
-        while not groups.remove(group):
+            cgroups.terminate(group)
+        while not cgroups.remove(group):
             if boot_ns() >= kill_ns:
-                groups.mark_lost(group)
-                groups.kill(group)
+                cgroups.mark_lost(group)
+                cgroups.kill(group)
             if boot_ns() >= kill_ns + int(KILLED_S * 1e9):
                 raise TimeoutError("its command was killed, and does not end")
-            await asyncio.sleep(groups.POLL_S)
+            await asyncio.sleep(cgroups.POLL_S)
 
     async def _release_in_store(self, resource: ResourceId, entry: _NamedLeaseEntry) -> None:
         """Release the lease in the store. Raises StoreUnavailable."""

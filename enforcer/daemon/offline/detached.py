@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.daemon.offline.store_visit import open_temporarily
+from enforcer.daemon.offline.temporary_store import open_temporarily
 from enforcer.health import peers
 from enforcer.linux.files import atomic_file
 from enforcer.model import node_state, request_clock
+from enforcer.model.default_paths import DETACHED
 from enforcer.model.disks import disk_facts
 from enforcer.model.lease import NodeRecord
-from enforcer.model.places import DETACHED
 from enforcer.node.identity import holder, node_name
 from enforcer.node.machine import Machine
 from enforcer.node.session import NO_SESSION

@@ -13,7 +13,7 @@ from enforcer.daemon.offline.leftovers import StorageLeftovers
 from enforcer.frontend import command_log
 from enforcer.kernel import program
 from enforcer.linux.files import file_lock, reserve
-from enforcer.model.places import DETACHED, LEASE_NOTES
+from enforcer.model.default_paths import DETACHED, LEASE_NOTES
 from enforcer.node.no_gate import PUBLISH_LOCK, PUBLISH_TIMEOUT_S
 from enforcer.settings import Settings
 

@@ -18,11 +18,11 @@ def unlabel(chosen: Settings) -> str:
     """
     if chosen.file and chosen.store.kind is not StoreKind.KUBERNETES:
         return ""
-    from enforcer.stores.kubernetes import mark
+    from enforcer.stores.kubernetes import renewal_mark
     from enforcer.stores.kubernetes.nodes import node_label
 
     node = chosen.node.name or os.uname().nodename
     if chosen.store.kind is StoreKind.KUBERNETES:
         return node_label.remove_label_blocking(chosen.store, node)
-    has_joined = os.path.lexists(Path(chosen.paths.state_dir, mark.FILE))
+    has_joined = os.path.lexists(Path(chosen.paths.state_dir, renewal_mark.FILE))
     return node_label.manual_removal_advice(node, "the settings cannot be read") if has_joined else ""

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from enforcer.daemon.offline.lun_keys import LunKeys, is_foreign
 from enforcer.model.disks.resource import Device
-from enforcer.model.outlasting import all_keys, holds_reservation, outlasts_keys
+from enforcer.model.orphaned_reservations import all_keys, holds_reservation, outlasts_keys
 from enforcer.model.reservations.left_keys import LeftoverKeys, describe_leftover_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.node.removals import read_removals

@@ -12,13 +12,13 @@ from typing import TypeVar
 
 from enforcer.daemon.offline.claims import is_claimed
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.outlasting import all_keys
+from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.reservations import commands
 from enforcer.storage.reservations.commands import ReservationPort
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node, new_key
+from enforcer.storage.timed_calls import TimedCalls
 from enforcer.storage.usage.process_scans import SharedProcessScan
 from enforcer.storage.usage.scan import Usage
 

@@ -11,8 +11,8 @@ from enforcer.daemon.offline.lun_keys import LunKeys
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.disks.volumes import WISHES
-from enforcer.node.files import read_promises, read_resets
-from enforcer.node.named import read_named
+from enforcer.node.named_lease_file import read_named
+from enforcer.node.run_files import read_promises, read_resets
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity.all_devices import all_devices

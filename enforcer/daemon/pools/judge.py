@@ -15,7 +15,7 @@ from functools import partial
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.pool_members import MemberRequester, PoolMember
-from enforcer.daemon.leases.grant.taking import PERMIT_NS
+from enforcer.daemon.leases.grant.acquirer import PERMIT_NS
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.stage import TOOLS, driver_of, label_of
 from enforcer.daemon.pools.watch import PoolWatch
@@ -26,9 +26,9 @@ from enforcer.daemon.requests.stages.resolver import TABLES
 from enforcer.daemon.usage.counts import process_name
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model import request_clock
+from enforcer.model.disks.concurrent_calls import all_answers, prompt_answers
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.side_by_side import all_answers, prompt_answers
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.policy.engine import PolicyVerdict
 from enforcer.storage import sources

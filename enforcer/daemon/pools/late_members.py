@@ -15,9 +15,9 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.readings import PoolReader
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import ResourceId
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)

@@ -13,9 +13,9 @@ from enforcer.daemon.devices.pool_members import PoolMember
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.watch import PoolWatch
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.pools import Pool, PoolKind, pools_in
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.lease import Denied, HeldLease, Lease, LeaseStatus, Liveness
 from enforcer.model.reservations.roster import boot_of
 from enforcer.util.errors import EnforcerError

@@ -8,9 +8,9 @@ from functools import partial
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.catalogue import Catalogue
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.request_clock import own_timeouts
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.pools import btrfs, md

@@ -17,9 +17,9 @@ from dataclasses import dataclass, field, replace
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.pools.readings import PoolReader
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.request_clock import wait_s
 

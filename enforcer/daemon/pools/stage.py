@@ -23,7 +23,7 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, UseKind
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.request_clock import own_timeouts
-from enforcer.storage.commands.not_now import retry_until_ready
+from enforcer.storage.commands.transient_errors import retry_until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.filesystems.mountdata import last_option, parse_options
 from enforcer.storage.pools.labels import PoolLabel

@@ -20,7 +20,7 @@ from enforcer.daemon.base.ticks import next_tick, wait_until
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.pool_members import MemberRequester, PoolMember
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.pools.kernel_sets import KernelPools
 from enforcer.daemon.pools.readings import PoolReader
 from enforcer.daemon.pools.refused_members import RefusedMembers

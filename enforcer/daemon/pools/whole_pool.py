@@ -20,9 +20,9 @@ from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.readings import PoolReader
 from enforcer.daemon.pools.stage import TOOLS
 from enforcer.daemon.requests.request import Request
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.pools import Pool, PoolKind, is_pool
 from enforcer.model.disks.resource import Device, ResourceId
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.lease import Denied, Granted, HeldLease, Liveness
 from enforcer.model.request_clock import during
 from enforcer.model.steps import STORE

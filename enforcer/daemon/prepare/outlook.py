@@ -11,7 +11,7 @@ from enforcer.cluster.view import ClusterView, UseQuery
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer
 from enforcer.daemon.devices.known import KnownDevice
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.prepare.prepare_verbs import request_text
 from enforcer.daemon.requests import callers

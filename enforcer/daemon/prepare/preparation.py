@@ -17,7 +17,7 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.prepare.before_umount import UmountClearer
 from enforcer.daemon.prepare.commands import StepFailed
 from enforcer.daemon.prepare.runs import PreparationRuns, SharedRun
-from enforcer.daemon.prepare.work import commands_for
+from enforcer.daemon.prepare.step_commands import commands_for
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.daemon.requests.stages.self_test import is_self_test

@@ -20,7 +20,7 @@ from typing import Protocol
 
 from enforcer.daemon.prepare import logins
 from enforcer.daemon.prepare.commands import Argv, CommandRunner, StepFailed, safe_command_name
-from enforcer.daemon.prepare.work import SESSION, StepCommands, is_ours
+from enforcer.daemon.prepare.step_commands import SESSION, StepCommands, is_ours
 from enforcer.linux.systemd import SystemdBus
 
 log = logging.getLogger(__name__)

@@ -16,11 +16,11 @@ from functools import partial
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from enforcer.daemon.prepare import logins, memory, sessions
+from enforcer.daemon.prepare import logins, sessions, state_file
 from enforcer.daemon.prepare.commands import CommandRunner
-from enforcer.daemon.prepare.memory import SavedRun
 from enforcer.daemon.prepare.run import PreparationRun, Undo
-from enforcer.daemon.prepare.work import SESSION, StepCommands
+from enforcer.daemon.prepare.state_file import SavedRun
+from enforcer.daemon.prepare.step_commands import SESSION, StepCommands
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.disks.resource import DevNum
 
@@ -68,7 +68,7 @@ class PreparationRuns:
     def __init__(
         self, run_dir: Path, notice: Notice, in_use: Callable[[DevNum], bool], commands: CommandRunner
     ) -> None:
-        self._file, self._notice, self._in_use = run_dir / memory.FILE, notice, in_use
+        self._file, self._notice, self._in_use = run_dir / state_file.FILE, notice, in_use
         self._late = LateWrites()
         self._commands = commands
         self._all: dict[SharedRun, None] = {}  # in the order in which they began
@@ -290,7 +290,7 @@ class PreparationRuns:
     def restore(self) -> None:
         """Restore the runs that the previous daemon of this boot has saved."""
         found = []
-        for saved in memory.read(self._file):
+        for saved in state_file.read(self._file):
             run = PreparationRun((), self._commands, self)
             run.needs, run.undos = saved.needs, list(saved.undos)
             devices: dict[DevNum, object] = {dev: None for dev in saved.devices if self._in_use(dev)}
@@ -320,6 +320,6 @@ class PreparationRuns:
             if x.run.undos or x.devices
         ]
         try:
-            self._late.attempt(self._file, partial(memory.write, self._file, saved))
+            self._late.attempt(self._file, partial(state_file.write, self._file, saved))
         except OSError as error:
             log.error("%s cannot be written (%s): the next daemon undoes no steps", self._file, error)

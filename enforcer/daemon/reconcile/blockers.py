@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.model.disks.disk_facts import LEFT
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Mode, ResourceId

@@ -12,8 +12,8 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.base.portions import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.peers.stack_names import StackNames
@@ -22,7 +22,7 @@ from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.pools.older_pools import OlderPools
 from enforcer.daemon.reconcile.own_uses import OwnUses
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.usage.scans import UsageScanner
 from enforcer.model.disks.pools import Pool, is_pool, pools_in
 from enforcer.model.disks.resource import LOCAL_TRANSPORTS, Device, DevNum, ResourceId

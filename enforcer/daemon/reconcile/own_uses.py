@@ -12,12 +12,12 @@ import os
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.leases import Leases
 from enforcer.model.disks.disk_facts import UnleasedUse, uses_in
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, ResourceSet
-from enforcer.node.files import read_heartbeat
+from enforcer.node.run_files import read_heartbeat
 from enforcer.storage import mounts
 from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.identity.system import SWAP

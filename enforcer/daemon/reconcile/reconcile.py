@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
 from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.usage.uncounted_uses import UncountedUses

@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import GuardLeaseState
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.named_leases.leases import NamedLeases

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+from enforcer.audit import caller_terminal
 from enforcer.audit import record as audit_record
-from enforcer.audit import tell
 from enforcer.audit.buildid import BuildIdReader, PendingBuildId
 from enforcer.audit.journal import Journal
 from enforcer.audit.read.view import AuditRecord
@@ -86,7 +86,9 @@ class AuditRecorder:
         entry = audit_record.build(self._origin, intent, verdict)
         notification = None
         if verdict.effect is Effect.REFUSE and began and not verdict.shown_to_caller:
-            notification = self._notify(intent.caller.tid, began, tell.format_refusal(AuditRecord.from_json(entry)))
+            notification = self._notify(
+                intent.caller.tid, began, caller_terminal.format_refusal(AuditRecord.from_json(entry))
+            )
         self.log.submit(entry, extra if isinstance(extra, PendingBuildId) else None)
         return notification
 
@@ -113,7 +115,7 @@ class AuditRecorder:
         self._notifications = [notification for notification in self._notifications if not notification.done()]
         if len(self._notifications) >= MAX_NOTIFICATIONS:
             return None
-        notification = self._notifier.submit(tell.notify_caller, tid, began, line)
+        notification = self._notifier.submit(caller_terminal.notify_caller, tid, began, line)
         self._notifications.append(notification)
         return notification
 

@@ -2,7 +2,7 @@
 """The answer to an ioctl whose argument the daemon may not read from the caller's memory.
 
 A refusal would also hit local disks. So the kernel gets no verdict, and decides as it does without a daemon: the guard
-lets no guarded disk be opened without its lease. ``daemon/judging/reactions.py`` gives its refusals the reason.
+lets no guarded disk be opened without its lease. ``daemon/judging/kernel_events.py`` gives its refusals the reason.
 """
 
 from __future__ import annotations

@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from enforcer.daemon.requests.early_reads import BtrfsEarlyReads
+from enforcer.daemon.requests.btrfs_early_reads import BtrfsEarlyReads
 from enforcer.daemon.requests.request import GO_ON, Request, Stage
 from enforcer.daemon.requests.stages import self_test
-from enforcer.daemon.requests.stages.agreement import AgreementStage
-from enforcer.daemon.requests.stages.compared_disks import ComparedDiskStage
+from enforcer.daemon.requests.stages.agreement_stage import AgreementStage
+from enforcer.daemon.requests.stages.compared_disk_stage import ComparedDiskStage
 from enforcer.daemon.requests.stages.lease_mode import LeaseModeStage
 from enforcer.daemon.requests.stages.partition_stage import PartitionStage
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage

@@ -24,9 +24,9 @@ from typing import NamedTuple
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.reservations.configured import is_configured
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import ANSWER_S
-from enforcer.daemon.reservations.named import is_configured
 from enforcer.linux.files import atomic_file
 from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.deadlines import Deadlines
@@ -34,7 +34,7 @@ from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Guarantee, Liveness
 from enforcer.model.reservations.reservation import ReservationReport
 from enforcer.model.reservations.roster import Boot, RosterMember, RosterRole, boot_of
-from enforcer.stores.attendance import TracksContact
+from enforcer.stores.contact import TracksContact
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError
 

@@ -9,15 +9,15 @@ from collections.abc import Collection
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.reservations.configured import node_missing_the_name
 from enforcer.daemon.reservations.joining import describe_foreign
 from enforcer.daemon.reservations.lun_ports import ANSWER_S, LunPorts, describe_error
 from enforcer.daemon.reservations.membership import VOLATILE, Membership
-from enforcer.daemon.reservations.named import node_missing_the_name
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Holder
 from enforcer.model.reservations.reservation import ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterRole
-from enforcer.storage.commands.not_now import is_transient
+from enforcer.storage.commands.transient_errors import is_transient
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.reservations import initiators

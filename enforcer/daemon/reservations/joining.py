@@ -20,7 +20,7 @@ from enum import Enum, auto
 
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import HOST, Guarantee, Holder, Liveness
-from enforcer.model.outlasting import all_keys
+from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node

@@ -23,13 +23,13 @@ from enforcer.daemon.devices.gone_luns import GoneLuns
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.reservations import joining, leaving
 from enforcer.daemon.reservations.bystanders import BesideBystander, Bystanders
+from enforcer.daemon.reservations.configured import is_configured
 from enforcer.daemon.reservations.fitness import ReservationFitness, shut_out_by
 from enforcer.daemon.reservations.hidden_paths import Unreservable, luns_with_hidden_paths
 from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, JoinGoal, JoinOutcome, JoinStep
 from enforcer.daemon.reservations.lun_ports import ABORT_S, LunPorts, describe_error
 from enforcer.daemon.reservations.map_paths import MapPaths
 from enforcer.daemon.reservations.membership import Membership
-from enforcer.daemon.reservations.named import is_configured
 from enforcer.daemon.reservations.withdrawal import withdraw
 from enforcer.daemon.usage.idle_check import CACHES_WAIT
 from enforcer.model import request_clock

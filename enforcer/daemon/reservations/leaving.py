@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import Enum, auto
 
 from enforcer.model.lease import Guarantee
-from enforcer.model.outlasting import all_keys
+from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_kept, is_same_node, key_of_node

@@ -14,12 +14,17 @@ from typing import TypeVar
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.lun_commands import LunCommands
 from enforcer.daemon.reservations.method import EvictionMethod, choose_method
+from enforcer.model.disks.concurrent_calls import first_answer, prompt_answers
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.side_by_side import first_answer, prompt_answers
 from enforcer.model.request_clock import has_caller, remaining_s, wait_s
 from enforcer.model.reservations.reservation import ReservationCapabilities, ReservationReport, ReservationType
 from enforcer.settings.eviction import Eviction
-from enforcer.storage.commands.not_now import PathInaccessible, StorageNotReady, is_transient, retry_until_ready
+from enforcer.storage.commands.transient_errors import (
+    PathInaccessible,
+    StorageNotReady,
+    is_transient,
+    retry_until_ready,
+)
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import is_down
 from enforcer.storage.reservations import commands, targets

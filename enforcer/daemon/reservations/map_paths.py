@@ -30,7 +30,7 @@ from enforcer.model.request_clock import own_timeouts, remaining_s, wait_s
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import RosterMember, RosterRole
 from enforcer.storage import dmtable
-from enforcer.storage.commands.not_now import PathInaccessible, StorageNotReady, retry_until_ready
+from enforcer.storage.commands.transient_errors import PathInaccessible, StorageNotReady, retry_until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import failed_paths, is_down

@@ -21,13 +21,13 @@ from enforcer.daemon.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts
 from enforcer.daemon.reservations.method import EvictionMethod
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Guarantee, Liveness
-from enforcer.model.outlasting import all_keys, stray_keys
+from enforcer.model.orphaned_reservations import all_keys, stray_keys
 from enforcer.model.request_clock import during, own_timeouts, remaining_s
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole
 from enforcer.model.steps import STORE
 from enforcer.settings.eviction import Eviction
-from enforcer.storage.commands.not_now import PathInaccessible
+from enforcer.storage.commands.transient_errors import PathInaccessible
 from enforcer.storage.reservations.commands import ReservationPort
 from enforcer.storage.reservations.key_notes import KeyNote
 from enforcer.storage.reservations.keys import is_kept, is_same_node, key_of_node, new_key

@@ -22,7 +22,7 @@ from enforcer.daemon.reservations.lease_reservations import Reservations, keys_h
 from enforcer.daemon.reservations.lun_ports import ABORT_S, MOVE_S, describe_error
 from enforcer.model.disks.resource import Device
 from enforcer.model.lease import Lease
-from enforcer.model.outlasting import orphaned_holder, outlasts_keys
+from enforcer.model.orphaned_reservations import orphaned_holder, outlasts_keys
 from enforcer.model.reservations.left_keys import clear_command
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Roster

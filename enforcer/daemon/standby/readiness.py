@@ -11,14 +11,14 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.standby.disks import StackDisks, devices_for_lease
 from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.stacks import PeerStack, held_by_others
 from enforcer.daemon.standby.stuck_maps import StuckMaps
-from enforcer.daemon.standby.takeovers import EVERY_NS, TakeoverCheck
+from enforcer.daemon.standby.takeover_check import EVERY_NS, TakeoverCheck
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.lease import HeldLease
 from enforcer.model.obstacles import Obstacle

@@ -15,7 +15,7 @@ from enforcer.cluster.view import ClusterView, UseQuery
 from enforcer.daemon.control.server import Answer
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.leases.conflicts import ConflictTracker
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.daemon.status.layers import LayerStates, ReservationState, compare
 from enforcer.daemon.status.own_devices import OwnDevices, StoredLeases, _AddMountPoints
 from enforcer.daemon.status.readers import MAX_DEVICES, DiskInspection, LayerReader
@@ -87,7 +87,7 @@ class LayersVerb:
                     "dev": str(device.dev),
                     "name": device.name,
                     "resources": [str(r) for r in device.resources],
-                    "store": {**store, "leases": [report.describe_lease(h) for h in whole.stored or ()]},
+                    "store": {**store, "leases": [descriptions.describe_lease(h) for h in whole.stored or ()]},
                     "enforcerd": self._held(whole),
                     "kernel": _kernel_section(whole, self._own.describe(known)),
                     "proc": _proc_section(whole, used),
@@ -132,7 +132,7 @@ class LayersVerb:
                 }
                 for use in conflicts
             ],
-            "disagreements": [*report.describe_conflicts(conflicts), *compare(layers)],
+            "disagreements": [*descriptions.describe_conflicts(conflicts), *compare(layers)],
         }
 
 

@@ -9,7 +9,7 @@ from enforcer.daemon.config.own_session import OwnSession
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.daemon.status.layers import LayerStates
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
@@ -79,7 +79,7 @@ class OwnDevices:
 
     def describe(self, known: KnownDevice) -> dict[str, object]:
         """Describe one device for people. The kernel's table also says "free" to bar new uses of a busy device."""
-        described = report.describe_device(known, self._tables, self.leases)
+        described = descriptions.describe_device(known, self._tables, self.leases)
         if described["state"] == "free" and self.devices.table.double_use_reason(known.device):
             described["state"] = "conflict"
         elif described["state"] == "free" and known.device.used_by_mount and not described["reader"]:

@@ -20,9 +20,9 @@ from enforcer.daemon.status.layers import ObservedMark
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.reservations.reservation import ReservationReport
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
-from enforcer.storage.marks import local, medium, shown
-from enforcer.storage.marks.local import LocalNames
-from enforcer.storage.marks.shown import DiskMarks, ReservationDetails
+from enforcer.storage.marks import inspection, local_names, medium
+from enforcer.storage.marks.inspection import DiskMarks, ReservationDetails
+from enforcer.storage.marks.local_names import LocalNames
 from enforcer.storage.reservations import commands
 from enforcer.storage.usage.scan import Usage
 from enforcer.util.errors import EnforcerError
@@ -163,11 +163,11 @@ class LayerReader:
         return found
 
     def _local_identity(self) -> LocalNames:
-        return local.read_local_names(self._node, root=self._disks.root)
+        return local_names.read_local_names(self._node, root=self._disks.root)
 
     def _read_disk(self, dev: DevNum, here: Callable[[], LocalNames]) -> DiskMarks:
         with medium.open_medium(self._disks, dev) as disk:
-            return shown.inspect_disk(disk, here)
+            return inspection.inspect_disk(disk, here)
 
     def _read_report(self, dev: DevNum) -> ReservationReport:
         with commands.open_port(self._disks, dev) as port:

@@ -14,7 +14,7 @@ from enforcer.daemon.judging.pending import PendingRequests
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.promises import Promises
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.requests.request import Request
 from enforcer.daemon.reservations.bystanders import Bystanders
 from enforcer.daemon.reservations.lease_reservations import Reservations

@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from enforcer.cluster.view import ClusterView
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.control.server import Answer
 from enforcer.daemon.devices.peers.stack_names import group_by_stack
 from enforcer.daemon.leases.conflicts import ConflictTracker
-from enforcer.daemon.leases.store_state import StoreHealth
-from enforcer.daemon.reporting import report
-from enforcer.daemon.reporting.report import Disagreement
+from enforcer.daemon.leases.store_health import StoreHealth
+from enforcer.daemon.reporting import descriptions
+from enforcer.daemon.reporting.descriptions import Disagreement
 from enforcer.daemon.status.layers import compare
 from enforcer.daemon.status.own_devices import OwnDevices, StoredLeases, _AddMountPoints
 from enforcer.model.disks.resource import ResourceSet
@@ -84,8 +84,8 @@ class WhoVerb:
             # In the kernel's table, "free" only means that this node knows of no lease.
             devices = [each | {"state": "unknown"} if each["state"] == "free" else each for each in devices]
         return {
-            "leases": [report.describe_lease(h) async for h in in_batches(stored)],
-            "nodes": [report.describe_node(n) async for n in in_batches(nodes)],
+            "leases": [descriptions.describe_lease(h) async for h in in_batches(stored)],
+            "nodes": [descriptions.describe_node(n) async for n in in_batches(nodes)],
             "devices": devices,
             "disagreements": [each.message for each in disagreements],
             "disagreements_about": [each._asdict() for each in disagreements],
@@ -112,14 +112,16 @@ class WhoVerb:
 
     async def _disagreements(self, stored: Sequence[HeldLease], nodes: Sequence[NodeRecord]) -> list[Disagreement]:
         own = self._own
-        found = [*report.find_disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
+        found = [*descriptions.find_disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
         for stack in group_by_stack(self._conflicts.known):
             luns = tuple(dict.fromkeys(use.resource.lun for use in stack))
-            found += [Disagreement(message, luns) for message in report.describe_conflicts(stack)]
+            found += [Disagreement(message, luns) for message in descriptions.describe_conflicts(stack)]
         by_luns = [*await self._unguarded_writers()] if self._unguarded_writers else []
         by_luns += own.devices.other_nodes.names.disagreements_by_lun
         by_luns += [
-            (held.lease.resource.lun, message) for held in stored for message in report.kept([held], own.leases.kept)
+            (held.lease.resource.lun, message)
+            for held in stored
+            for message in descriptions.kept([held], own.leases.kept)
         ]
         found += [Disagreement(message, (lun,)) for lun, message in by_luns]
         found += [Disagreement(message, luns, path) for path, luns, message in own.leases.paths.wrong_paths_with_luns()]

@@ -16,10 +16,10 @@ from dataclasses import replace
 
 from enforcer.daemon.base.ticks import next_tick, tick, wait_until
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.takeovers.lease_notes import LeaseNote, LeaseNotes
 from enforcer.daemon.takeovers.takeover_proof import find_taken_over
 from enforcer.daemon.takeovers.use_stopper import UseStopper

@@ -21,13 +21,13 @@ from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.returns import reattach_device
+from enforcer.daemon.devices.reattach import reattach_device
 from enforcer.daemon.usage.idle_check import is_claimed
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.node import removals
-from enforcer.node.files import read_deadline, read_heartbeat
 from enforcer.node.identity import read_session
 from enforcer.node.removals import Kind, Removal
+from enforcer.node.run_files import read_deadline, read_heartbeat
 from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.util.clock import boot_ns

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from functools import partial
 
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.long_waits import KeepWaiting, ask_with_long_wait
 from enforcer.daemon.usage.counts import UseCounts

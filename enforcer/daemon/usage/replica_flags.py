@@ -24,7 +24,7 @@ from enforcer.linux.files import atomic_file, reserve
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.request_clock import own_timeouts
 from enforcer.storage import read_only, sysfs
-from enforcer.storage.commands.not_now import is_transient, retry_until_ready
+from enforcer.storage.commands.transient_errors import is_transient, retry_until_ready
 from enforcer.storage.commands.write_protection import is_protected
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple, Protocol
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.older_uses import OlderUse, OlderUses, OlderUseState
 from enforcer.daemon.usage.proofs import InUse
 from enforcer.model.disks.resource import DevNum

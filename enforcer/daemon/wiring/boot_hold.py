@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from enforcer.boot.fstab.check import SiteSettings
 from enforcer.daemon.boot_hold.ended_claims import EndedClaimWatch
 from enforcer.daemon.boot_hold.labels import LabelCache
-from enforcer.daemon.boot_hold.looks import HoldSettings, HoldSnapshot
 from enforcer.daemon.boot_hold.new_luns import NewLuns
 from enforcer.daemon.boot_hold.note_file import BootNoteFile
-from enforcer.daemon.boot_hold.upkeep import HoldUpdater
+from enforcer.daemon.boot_hold.snapshot import HoldSettings, HoldSnapshot
+from enforcer.daemon.boot_hold.updater import HoldUpdater
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.linux.systemd import SystemdBus

@@ -6,11 +6,11 @@ from __future__ import annotations
 import asyncio
 
 from enforcer.cluster.pacemaker.pacemaker_configuration import read_stored
+from enforcer.daemon.claims.claim_file import ClaimFile, ClaimFileOwner
 from enforcer.daemon.claims.claimant import DiskClaimer
-from enforcer.daemon.claims.signs import MobilityScanner
-from enforcer.daemon.claims.stored import ClaimFile, ClaimFileOwner
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.health.watch import CibWatch
+from enforcer.daemon.health.cib_disks import CibWatch
 from enforcer.daemon.reconcile import neighbours
 from enforcer.daemon.wiring.core import Base
 from enforcer.linux.hardware import hardware_identity

@@ -9,7 +9,7 @@ from dataclasses import replace
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes, DiskSignSource
 from enforcer.daemon.contents.own_disks import OwnDisks
-from enforcer.daemon.contents.stored import ComparisonFile
+from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.usage.counts import UseCounts

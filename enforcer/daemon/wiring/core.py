@@ -21,12 +21,12 @@ from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.devices.shutdowns import ShutDown
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reporting.recorder import AuditRecorder, open_recorder
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.kernel.tables import Tables
-from enforcer.linux.files import atomic_file, room
+from enforcer.linux.files import atomic_file, disk_space
 from enforcer.model.disks.resource import Device
 from enforcer.model.intent import Intent, Verdict
 from enforcer.model.lease import Holder
@@ -123,7 +123,9 @@ def open_base(
         try:
             Path(directory).mkdir(parents=True, exist_ok=True, mode=mode)
         except OSError as error:
-            if not room.find_space_error(error):  # the gate works without state and log, and their writers report it
+            if not disk_space.find_space_error(
+                error
+            ):  # the gate works without state and log, and their writers report it
                 raise
     atomic_file.remove_stale_drafts(Path(paths.state_dir))
     machine.record_boot()  # before this boot has any lease

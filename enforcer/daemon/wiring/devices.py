@@ -25,7 +25,7 @@ from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.kernel import abi
 from enforcer.settings import StoreKind, ViewKind
-from enforcer.storage import unwatched_disk
+from enforcer.storage import lease_disk_rule
 from enforcer.storage.identity import content_names
 from enforcer.storage.identity.given_names import make_name_resolver
 from enforcer.storage.identity.map_memory import MapMemory
@@ -96,7 +96,7 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[DisksFeature]:
     )
     store = base.settings.store
     lease_disk = store.device if store.kind is StoreKind.SANLOCK else ""
-    unwatch = partial(asyncio.to_thread, unwatched_disk.update_rule, lease_disk, base.disks.root)
+    unwatch = partial(asyncio.to_thread, lease_disk_rule.update_rule, lease_disk, base.disks.root)
     with closing(hotplug):
         yield DisksFeature(
             hotplug=hotplug,

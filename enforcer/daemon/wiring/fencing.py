@@ -13,7 +13,7 @@ from enforcer.daemon.fencing.fence_agents import FenceAgents, switch_off_saving_
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs
 from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
-from enforcer.daemon.fencing.node_news import NodeEvents
+from enforcer.daemon.fencing.node_events import NodeEvents
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.wiring.core import Base
 from enforcer.daemon.wiring.feature import Feature

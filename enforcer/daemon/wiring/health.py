@@ -14,7 +14,7 @@ from enforcer.daemon.control.server import Answer, Verb
 from enforcer.daemon.health.coverage import PolicyCoverage
 from enforcer.daemon.health.forecast import Forecast
 from enforcer.daemon.health.report import HealthReport
-from enforcer.daemon.health.store_room import StoreSpaceWatch
+from enforcer.daemon.health.store_space import StoreSpaceWatch
 from enforcer.daemon.health.unreserved import UnreservedLuns
 from enforcer.daemon.health.verbs import HealthVerbs, _Blockers, _Places
 from enforcer.daemon.wiring.core import Base, Core

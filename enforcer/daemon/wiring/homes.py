@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from enforcer.boot.fstab import layers
 from enforcer.boot.hold import line_stacks
-from enforcer.daemon.boot_hold.looks import HoldSnapshot
+from enforcer.daemon.boot_hold.snapshot import HoldSnapshot
 from enforcer.daemon.fencing.blockers import BlockerHandler
 from enforcer.daemon.homes.holders import VolumeHolderVerb
 from enforcer.daemon.homes.managers import StackManagers

@@ -12,11 +12,11 @@ from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
-from enforcer.daemon.judging.answer_in_time import DeadlineJudge
+from enforcer.daemon.judging.deadline_judge import DeadlineJudge
 from enforcer.daemon.judging.gate import Gate
+from enforcer.daemon.judging.kernel_events import KernelEventHandler
 from enforcer.daemon.judging.passed_mounts import PassedMounts
 from enforcer.daemon.judging.pending import PendingRequests
-from enforcer.daemon.judging.reactions import KernelEventHandler
 from enforcer.daemon.leases.release.release_notices import ReleaseNotices
 from enforcer.daemon.lvm.volumes import VolumeService
 from enforcer.daemon.pools.judge import PoolJudge
@@ -24,19 +24,19 @@ from enforcer.daemon.pools.stage import PoolStage
 from enforcer.daemon.pools.watch import PoolWatch
 from enforcer.daemon.pools.whole_pool import WholePoolCheck
 from enforcer.daemon.prepare.preparation import MountPreparation
+from enforcer.daemon.requests.btrfs_early_reads import BtrfsEarlyReads
 from enforcer.daemon.requests.default_wait import DefaultWait
-from enforcer.daemon.requests.early_reads import BtrfsEarlyReads
 from enforcer.daemon.requests.judge import Judge, PodStages
 from enforcer.daemon.requests.request import Request
-from enforcer.daemon.requests.stages.agreement import AgreementStage
-from enforcer.daemon.requests.stages.compared_disks import ComparedDiskStage, DiskComparisons
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.agreement_stage import AgreementStage
+from enforcer.daemon.requests.stages.compared_disk_stage import ComparedDiskStage, DiskComparisons
 from enforcer.daemon.requests.stages.cut_maps import CutMapStage, refuse_dead_map
-from enforcer.daemon.requests.stages.lease_decides import lease_suffices
 from enforcer.daemon.requests.stages.lease_mode import LeaseModeStage
 from enforcer.daemon.requests.stages.lease_stage import LeaseStage
+from enforcer.daemon.requests.stages.lease_suffices import lease_suffices
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.requests.stages.named_namespace import pass_other_namespace
-from enforcer.daemon.requests.stages.new_disks import InheritClaim, NewDiskStage
+from enforcer.daemon.requests.stages.new_disk_stage import InheritClaim, NewDiskStage
 from enforcer.daemon.requests.stages.outdated_stage import refuse_outdated
 from enforcer.daemon.requests.stages.partition_stage import PartitionStage
 from enforcer.daemon.requests.stages.path_stage import PathStage

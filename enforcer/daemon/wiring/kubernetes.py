@@ -34,7 +34,7 @@ def wire(base: Base, core: Core) -> KubernetesFeature:
     from enforcer.daemon.kubernetes.refused_pods import RefusedPods
     from enforcer.daemon.kubernetes.replay_stage import ReplayStage
     from enforcer.daemon.kubernetes.shared_writers import SharedWriters
-    from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+    from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
     from enforcer.storage.filesystems.replay import replay_journal
     from enforcer.stores.kubernetes import backups
     from enforcer.stores.kubernetes.store import KubernetesStore

@@ -10,18 +10,18 @@ from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.leases.grant.binding import TermsBinding
+from enforcer.daemon.leases.grant.acquirer import LeaseAcquirer
 from enforcer.daemon.leases.grant.disk_checks import DiskChecks
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.sharing import SharingChecks
-from enforcer.daemon.leases.grant.taking import LeaseAcquirer
+from enforcer.daemon.leases.grant.terms_binding import TermsBinding
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.ledger import LeaseLedger, LedgerListener
 from enforcer.daemon.leases.lun_locks import LunLocks
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.leases.release.kept_leases import KeptLeases
-from enforcer.daemon.leases.release.releases import LeaseReleaser
+from enforcer.daemon.leases.release.releaser import LeaseReleaser
 from enforcer.daemon.leases.store_comparison import StoreComparison
 from enforcer.daemon.leases.waivers import Waivers
 from enforcer.daemon.reservations.lease_reservations import Reservations

@@ -17,12 +17,12 @@ from enforcer.daemon.control.events import fan_out
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.shutdowns import shut_down_mounts
 from enforcer.daemon.leases.disk_leases import DiskLeaseSignal
-from enforcer.daemon.leases.grant.binding import TermsBinding
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks, RefusalListener
 from enforcer.daemon.leases.grant.mirrors import other_members
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.daemon.leases.grant.terms_binding import TermsBinding
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.lease_news import LeaseEvents
+from enforcer.daemon.leases.lease_events import LeaseEvents
 from enforcer.daemon.leases.lease_records import LeaseRecords
 from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.raw_users import RawUseStopper
@@ -45,9 +45,9 @@ from enforcer.daemon.wiring.feature import Feature
 from enforcer.daemon.wiring.lease_parts import make_leases
 from enforcer.kernel.tables import Tables
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.default_paths import LEASE_NOTES
 from enforcer.model.guarantee import CutReadiness
 from enforcer.model.lease import HOST, Guarantee
-from enforcer.model.places import LEASE_NOTES
 from enforcer.node.guarantee_offer import current_offer
 from enforcer.settings import StoreKind, terms
 from enforcer.settings.sections import ClusterChange

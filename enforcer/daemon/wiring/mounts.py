@@ -10,7 +10,7 @@ from functools import partial
 from enforcer.audit.failures import FailureLog
 from enforcer.daemon.config.backends import make_mount_board
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
-from enforcer.daemon.mounts.lease_places import with_mount_points
+from enforcer.daemon.mounts.lease_mount_points import with_mount_points
 from enforcer.daemon.mounts.mount_memory import MountMemory
 from enforcer.daemon.mounts.mount_notes import MountNotes
 from enforcer.daemon.mounts.mounts import MountTracker

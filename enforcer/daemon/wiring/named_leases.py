@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from enforcer.daemon.control.events import fan_out
 from enforcer.daemon.fencing.blockers import BlockerHandler
-from enforcer.daemon.leases.lease_news import LeaseEvents
+from enforcer.daemon.leases.lease_events import LeaseEvents
 from enforcer.daemon.named_leases.lease_verbs import LeaseVerbs
 from enforcer.daemon.named_leases.leases import NamedLeases
 from enforcer.daemon.wiring.core import Base, Core

@@ -10,8 +10,8 @@ from enforcer.boot.hold.members import MemberKind
 from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.daemon.boot_hold.labels import LabelCache
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.health.watch import CibWatch
-from enforcer.daemon.requests.stages.consent import locate
+from enforcer.daemon.health.cib_disks import CibWatch
+from enforcer.daemon.requests.stages.manager_stage import locate
 from enforcer.daemon.wiring.core import Base
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.model.disks.resource import Device, DevNum

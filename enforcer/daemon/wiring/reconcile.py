@@ -29,7 +29,7 @@ from enforcer.daemon.reconcile.node_verbs import NodeVerbs
 from enforcer.daemon.reconcile.own_uses import OwnUses
 from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.daemon.reconcile.store_rebuild import StoreRebuild
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.status import sections
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from enforcer.daemon.reservations.entries import UnmatchedEntries
 from enforcer.daemon.reservations.evict_verbs import EvictVerbs
-from enforcer.daemon.status.left_verb import LeftoverKeysVerb
+from enforcer.daemon.reservations.unmatched_entries import UnmatchedEntries
+from enforcer.daemon.status.leftover_keys_verb import LeftoverKeysVerb
 from enforcer.daemon.status.trial_verb import TrialVerb
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature

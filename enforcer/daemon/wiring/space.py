@@ -6,7 +6,7 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
-from enforcer.daemon.space import findings, upkeep
+from enforcer.daemon.space import directories, space_findings
 from enforcer.daemon.wiring.core import Base
 from enforcer.daemon.wiring.feature import Feature
 
@@ -15,13 +15,13 @@ def wire(base: Base) -> Feature:
     state_dir, log_dir = Path(base.settings.paths.state_dir), Path(base.settings.paths.log_dir)
     return Feature(
         findings=(
-            partial(findings.run_dir_findings, base.run_dir),
-            partial(findings.audit_log_findings, base.recorder.log, log_dir),
+            partial(space_findings.run_dir_findings, base.run_dir),
+            partial(space_findings.audit_log_findings, base.recorder.log, log_dir),
         ),
         early_loops=(
-            partial(upkeep.keep_reserve, base.run_dir),
-            partial(upkeep.keep_reserve, state_dir),
-            partial(upkeep.create, state_dir),
-            partial(upkeep.create, log_dir),
+            partial(directories.keep_reserve, base.run_dir),
+            partial(directories.keep_reserve, state_dir),
+            partial(directories.create, state_dir),
+            partial(directories.create, log_dir),
         ),
     )

@@ -15,7 +15,7 @@ from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.readiness import StandbyReadiness
 from enforcer.daemon.standby.stuck_maps import StuckMaps
-from enforcer.daemon.standby.takeovers import TakeoverCheck
+from enforcer.daemon.standby.takeover_check import TakeoverCheck
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 

@@ -11,8 +11,8 @@ import logging
 from pathlib import Path
 
 from enforcer.daemon.base.tasks import DaemonTasks
-from enforcer.daemon.leases.store_state import StoreHealth
-from enforcer.linux.files import room
+from enforcer.daemon.leases.store_health import StoreHealth
+from enforcer.linux.files import disk_space
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import StoreUnavailable
 
@@ -24,7 +24,7 @@ async def open_store(store: LeaseStore, state: StoreHealth, state_dir: Path, tas
     try:
         await store.open()
     except StoreUnavailable as error:
-        lack = await asyncio.to_thread(room.probe_space, state_dir)
+        lack = await asyncio.to_thread(disk_space.probe_space, state_dir)
         if lack is None:
             raise
         log.error("guarded devices are refused until there is room: %s", lack)
@@ -33,8 +33,8 @@ async def open_store(store: LeaseStore, state: StoreHealth, state_dir: Path, tas
 
 
 async def _open_later(store: LeaseStore, state_dir: Path, tasks: DaemonTasks) -> None:
-    while await asyncio.to_thread(room.probe_space, state_dir):  # noqa: ASYNC110, no event tells of room
-        await asyncio.sleep(room.RETRY_S)
+    while await asyncio.to_thread(disk_space.probe_space, state_dir):  # noqa: ASYNC110, no event tells of room
+        await asyncio.sleep(disk_space.RETRY_S)
     try:
         await store.open()
     except StoreUnavailable as error:

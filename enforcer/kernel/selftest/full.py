@@ -18,9 +18,9 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from enforcer.kernel.abi import Op
-from enforcer.kernel.selftest import DAEMON_ERRNOS, SCRATCH, TABLE_ERRNO, ways
+from enforcer.kernel.selftest import DAEMON_ERRNOS, SCRATCH, TABLE_ERRNO, access_methods
+from enforcer.kernel.selftest.access_methods import ACCESS_METHODS, AccessMethod, MethodUnavailable, SelfTestTarget
 from enforcer.kernel.selftest.calls import closing_fd, libc
-from enforcer.kernel.selftest.ways import ACCESS_METHODS, AccessMethod, MethodUnavailable, SelfTestTarget
 from enforcer.linux import distribution
 from enforcer.linux.descriptors import memfd_create
 from enforcer.linux.processes import yama
@@ -100,9 +100,9 @@ def _scratch_device() -> Iterator[tuple[SelfTestTarget, int]]:
         )
         if made.returncode:
             raise OSError(made.stderr.strip())
-        path = ways.find_free_loop()
+        path = access_methods.find_free_loop()
         with closing_fd(os.open(path, os.O_RDWR)) as loop:
-            ways.attach(loop, memory)
+            access_methods.attach(loop, memory)
             number = os.fstat(stack.enter_context(closing_fd(os.open(path, os.O_RDONLY)))).st_rdev  # keeps it attached
         place = stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{SCRATCH}-", dir="/run"))
         yield (
@@ -118,8 +118,8 @@ def _try_method(way: AccessMethod, subject: SelfTestTarget, memory: int, daemon:
     with ExitStack() as stack:
         if way.needs_mount:
             daemon.set_verdict(subject.dev, refuse=False)
-            libc("mount", subject.path, subject.mount_point, subject.fstype, ways.MS_RDONLY, None)
-            stack.callback(libc, "umount2", subject.mount_point, ways.MNT_DETACH)
+            libc("mount", subject.path, subject.mount_point, subject.fstype, access_methods.MS_RDONLY, None)
+            stack.callback(libc, "umount2", subject.mount_point, access_methods.MNT_DETACH)
         daemon.set_verdict(subject.dev, refuse=True)
         since_ns, before = boot_ns(), os.pread(memory, _BYTES, 0)
         try:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.linux.files.room import RETRY_S
+from enforcer.linux.files.disk_space import RETRY_S
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from enforcer.model.outlasting import holds_reservation
+from enforcer.model.orphaned_reservations import holds_reservation
 from enforcer.model.reservations.reservation import ReservationReport
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from shlex import quote
 
 from enforcer.model.disks.resource import Device, UseKind
-from enforcer.policy.checks import never, spellings
+from enforcer.policy.checks import mask_warnings, spellings
 from enforcer.policy.document import Problem
 from enforcer.policy.earlier import EarlierRules
 from enforcer.policy.masks import covers
@@ -21,7 +21,7 @@ from enforcer.policy.rules import Policy, Rule, RuleMode, RuleSubject, RuleVerdi
 # Uses that write to a device: a rule that means one of them nearly always means all.
 WRITING_USES = (UseKind.MOUNT, UseKind.SWAP, UseKind.WRITE_OPEN, UseKind.DM_LOAD)
 
-NO_DEVICE = never.NO_DEVICE
+NO_DEVICE = mask_warnings.NO_DEVICE
 
 # Kernel names are given in the order of discovery (Documentation/admin-guide/devices.txt).
 UNSTABLE_NAME = re.compile(r"(/dev/)?(sd|vd|xvd|dm-|nvme\d|nbd\d|md\d|loop\d)[a-z0-9*?\[\]-]*$")
@@ -55,7 +55,7 @@ def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:
         problems += _check_unstable_names(rule)
         problems += _check_ambiguous_masks(rule, policy)
         problems += _check_copies(rule)
-    return [*problems, *never.warnings(policy)]
+    return [*problems, *mask_warnings.warnings(policy)]
 
 
 def _warn(rule: Rule, message: str, remedy: str) -> Problem:

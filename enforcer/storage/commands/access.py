@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.commands import sending
-from enforcer.storage.commands.not_now import StorageNotReady
+from enforcer.storage.commands.transient_errors import StorageNotReady
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import open_live
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import paths, sysfs
 from enforcer.storage.commands import sending
-from enforcer.storage.commands.not_now import StorageNotReady
+from enforcer.storage.commands.transient_errors import StorageNotReady
 from enforcer.storage.commands.two_commands import run_both
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.identity import candidates, hardware, names

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from enforcer.storage.commands.answers import Cancelled, CommandAnswer, CommandOutcome, NvmeAnswer, ScsiAnswer, classify
-from enforcer.storage.commands.not_now import PathInaccessible, StorageNotReady
+from enforcer.storage.commands.transient_errors import PathInaccessible, StorageNotReady
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.paths import NoPath
 

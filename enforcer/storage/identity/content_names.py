@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the content names of disks from the daemon's file (``daemon/contents/stored.py``)."""
+"""Reads the content names of disks from the daemon's file (``daemon/contents/record_file.py``)."""
 
 from __future__ import annotations
 

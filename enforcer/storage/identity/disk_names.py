@@ -20,8 +20,8 @@ from pathlib import Path
 
 from enforcer.storage import sysfs
 from enforcer.storage.identity import hardware, names
+from enforcer.storage.identity.duplicate_names import DuplicateNames, is_machine_local
 from enforcer.storage.identity.hardware import DiskIdentity, GivenNames
-from enforcer.storage.identity.same_names import DuplicateNames, is_machine_local
 from enforcer.storage.identity.stack import DeviceLayer, LayerKind
 
 _VOLUME = re.compile(r"\.\./resources/(?P<resource>.+)/volumes/(?P<volume>\d+)", re.DOTALL)

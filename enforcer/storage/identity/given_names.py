@@ -33,9 +33,9 @@ from enforcer.storage.identity import names
 from enforcer.storage.identity.contents import read_content_ids
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.stack import multipath_maps
-from enforcer.storage.in_time import NOT_YET, TimedCalls
 from enforcer.storage.paths import open_live
 from enforcer.storage.sysfs import NoAnswerYet, Unreadable
+from enforcer.storage.timed_calls import NOT_YET, TimedCalls
 
 WITHIN_S = 4.0  # for one disk; fewer if others do not answer either. The next look takes a later answer
 MAX_PARALLEL_READS = 16  # disks

@@ -24,7 +24,6 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage import nodes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import names
-from enforcer.storage.in_time import NOT_YET, TimedCalls
 from enforcer.storage.sysfs import (
     NoAnswerYet,
     Unreadable,
@@ -38,6 +37,7 @@ from enforcer.storage.sysfs import (
     read_int,
     read_text,
 )
+from enforcer.storage.timed_calls import NOT_YET, TimedCalls
 
 #: include/uapi/linux/loop.h
 LOOP_GET_STATUS64 = 0x4C05

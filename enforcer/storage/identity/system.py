@@ -28,8 +28,8 @@ from typing import TypeVar, cast
 
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.files.small_file import content
+from enforcer.model.default_paths import SYSTEM_PATHS
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.places import SYSTEM_PATHS
 from enforcer.storage import mounts, nodes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity.resolve import Identities

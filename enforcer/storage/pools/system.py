@@ -9,9 +9,9 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts, sysfs
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.pools.labels import read_label
 from enforcer.storage.pools.zfs import ZfsConfig
+from enforcer.storage.timed_calls import TimedCalls
 
 _WITHIN_S = 2.0
 

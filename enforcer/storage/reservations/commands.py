@@ -15,7 +15,7 @@ from functools import partial
 from typing import Protocol
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.model.outlasting import outlasts_keys
+from enforcer.model.orphaned_reservations import outlasts_keys
 from enforcer.model.reservations.reservation import ReservationCapabilities, ReservationReport, ReservationType
 from enforcer.storage.commands import nvme as nvme_commands
 from enforcer.storage.commands import sending

@@ -2,9 +2,9 @@
 """Distinguishes a rebooted machine from a restored copy of it, by the records ``count/BOOT_ID``.
 
 A copy of a virtual machine has its name, its hardware identity and its list of boots. So a boot that holds leases
-raises a count now and then, first on its disk and then here (``keeper/counting.py``). The real disk is never behind the
-store, whichever write has failed, and also if the store went back in time. A disk that is behind proves nothing about
-that boot.
+raises a count now and then, first on its disk and then here (``keeper/boot_counter.py``). The real disk is never behind
+the store, whichever write has failed, and also if the store went back in time. A disk that is behind proves nothing
+about that boot.
 
 Each boot has its own record, so a copy can neither overwrite that of its original nor catch up with it. A count is
 written only under its boot's session, so it stands still while another boot has the name. The session of a boot that

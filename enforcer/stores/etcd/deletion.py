@@ -10,7 +10,7 @@ from enforcer.model.clean_release import Release
 from enforcer.model.lease import Holder
 from enforcer.model.reservations.roster import boot_of
 from enforcer.stores.claims import matching_releases, nearby_records, stays_clean
-from enforcer.stores.etcd import cleans
+from enforcer.stores.etcd import clean_releases
 from enforcer.stores.etcd.connection.api import Etcd, delete, if_modified_at, if_range_unwritten_since
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.etcd.snapshots import SnapshotReader
@@ -69,12 +69,12 @@ class LeaseDeletion:
         keys = {layout.resource(each.resource, node): revision for each, revision in revisions.items()}
         records = [each.clean for each in revisions if each.clean]
         ranges = dict.fromkeys(
-            each for record in records for each in cleans.overlapping_lease_ranges(layout, record, node)
+            each for record in records for each in clean_releases.overlapping_lease_ranges(layout, record, node)
         )
         compares = [if_modified_at(key, revision) for key, revision in keys.items()]
         compares += [if_range_unwritten_since(first, end, read_at) for first, end in ranges]
         self._snapshots.copies.record_deletions(keys.keys())
-        ops = [*map(delete, keys), *(cleans.put_op(layout, record) for record in records)]
+        ops = [*map(delete, keys), *(clean_releases.put_op(layout, record) for record in records)]
         return (await self._etcd.write(compares, ops, budget_s=self._left_s())).succeeded
 
     def _left_s(self) -> float:

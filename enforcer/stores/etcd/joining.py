@@ -18,7 +18,7 @@ from enforcer.model.lease import UNREADABLE, Holder
 from enforcer.model.request_clock import wait_s
 from enforcer.node.session import SessionFacts
 from enforcer.stores.etcd.connection.api import Etcd, KeyValue, put
-from enforcer.stores.etcd.record_copy import EtcdRecords
+from enforcer.stores.etcd.record_cache import EtcdRecords
 from enforcer.stores.etcd.records import KeyLayout, read_value, write_value
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable

@@ -22,7 +22,7 @@ from enforcer.model.lease import Holder
 from enforcer.model.mounted import GuardedMount, read
 from enforcer.stores.etcd.connection.api import Etcd, KeyValue, delete, if_modified_at, put
 from enforcer.stores.etcd.connection.client import EtcdCaller, Json
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import VERSION, KeyLayout
 from enforcer.stores.mount_board import NodeMounts
 from enforcer.util.errors import StoreUnavailable

@@ -30,7 +30,7 @@ from enforcer.stores.etcd.connection.api import (
 )
 from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.epochs import Epoch, read_epoch
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import (
     KeyLayout,
     read_holder,
@@ -43,7 +43,7 @@ from enforcer.stores.etcd.records import (
     write_seen,
     write_value,
 )
-from enforcer.stores.etcd.same_cluster import VerifyingClient
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.rebuilding import RebuildReport, StoreRebuildResult
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, StoreUnavailable

@@ -11,9 +11,9 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``turn/LUN``                              none     node: who was granted something on it last
 ``turn-of-names``                         none     the same, for all names together
 ``fenced/NODE/BOOT_ID``                   none     by, at, promised: proven silent
-``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
+``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (conflict_board.py)
 ``mount/NODE/ID``                         none     a guarded mount of it, for people (etcd/mount_board.py)
-``clean/LUN/PATH``                        none     the state of its filesystem at its last release (etcd/cleans.py)
+``clean/LUN/PATH``                        none     the state of its filesystem at its last release (clean_releases.py)
 ``roster/LUN``                            none     members: who has a key at the storage (etcd/rosters.py)
 ``join/NODE``                             none     boot_id, joined, asked?: question and answer (etcd/joining.py)
 ``count/BOOT_ID``                         none     node, count: a copy's disk is behind it (etcd/boot_counts.py)

@@ -26,7 +26,7 @@ from enforcer.stores.etcd.connection.api import (
     put,
 )
 from enforcer.stores.etcd.connection.client import Json
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout, read_value, unreadable, write_lease, write_value
 from enforcer.stores.etcd.snapshots import EtcdSnapshot, SnapshotReader
 from enforcer.stores.rosters import CALL_S

@@ -29,7 +29,7 @@ import logging
 from functools import partial
 
 from enforcer.model.deadlines import Deadlines
-from enforcer.model.disks.side_by_side import first_answer
+from enforcer.model.disks.concurrent_calls import first_answer
 from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.node.session import SLACK_S, SessionFacts

@@ -28,16 +28,16 @@ from enforcer.model.disks.disk_facts import STATE
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import UNREADABLE, Claim, HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.lease_names import is_name
-from enforcer.stores.attendance import ContactTracker
-from enforcer.stores.board import DoubleUse, HasConflicts
 from enforcer.stores.claims import AbsenceTimes, NodeLiveness
-from enforcer.stores.etcd.board import current_conflicts
-from enforcer.stores.etcd.board import read_conflict_record as read_uses
-from enforcer.stores.etcd.cleans import LunCleanReleases
+from enforcer.stores.conflict_board import DoubleUse, HasConflicts
+from enforcer.stores.contact import ContactTracker
+from enforcer.stores.etcd.clean_releases import LunCleanReleases
+from enforcer.stores.etcd.conflict_board import current_conflicts
+from enforcer.stores.etcd.conflict_board import read_conflict_record as read_uses
 from enforcer.stores.etcd.connection.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, get, get_prefix
 from enforcer.stores.etcd.connection.client import EtcdRefused, Json
 from enforcer.stores.etcd.lun_records import LunCopies, LunRecords
-from enforcer.stores.etcd.record_copy import EtcdRecords, RecordCache
+from enforcer.stores.etcd.record_cache import EtcdRecords, RecordCache
 from enforcer.stores.etcd.records import (
     FenceRecord,
     KeyLayout,

@@ -5,8 +5,8 @@
 and fencing facts of this node and of whoever holds a lease there. ``claims.judge`` says what is in the way. Then one
 transaction writes all records of the set and deletes what is taken over, if (a) nothing was put into any of the
 subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced,
-(d) the LUNs have had no grant and no clean release after R (``cleans.py``). Deletions after R go unnoticed by (a),
-which is well: they only free, and what was ours and got deleted by a taker goes along with the taker's put. Whoever
+(d) the LUNs have had no grant and no clean release after R (``clean_releases.py``). (a) misses deletions after R,
+which is fine: they only free, and what was ours and got deleted by a taker goes along with the taker's put. Whoever
 loses the race reads again. A permit for what we hold already is the linearizable snapshot itself. A set of any size is
 one transaction: a large one compares the tree of all LUNs, and its writes are nested (``api._grouped``).
 
@@ -21,12 +21,12 @@ their token. This holds as well if the budget ended first and the next acquire f
 
 **Late writes.** A request without an answer may still be carried out long after. So what was released without an
 answer, or found without having been granted to or adopted by this process, is never simply kept: it is put anew, which
-changes the revision that a late deletion compares (``sure_tokens.py``). A late put cannot take from anybody, but it can
+changes the revision that a late deletion compares (``confirmed_tokens.py``). A late put takes from nobody, but it can
 leave a record that nobody here uses; ``leases`` shows it.
 
 **What is read.** Whether a lease can be taken is decided by what was read for it in that moment (``lun_records.py``).
 What is asked about the whole cluster goes by a copy in memory, which each question brings up to date first
-(``record_copy.py``). If something is written because of that, the transaction compares what it goes by.
+(``record_cache.py``). If something is written because of that, the transaction compares what it goes by.
 
 Nothing here waits for a node to expire: etcd does that, and a node that expired is stranded until it is proven silent.
 """
@@ -55,8 +55,6 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.node.session import NO_SESSION, SessionFacts
-from enforcer.stores.attendance import TracksContact
-from enforcer.stores.board import HasConflictBoard
 from enforcer.stores.claims import (
     Ruling,
     check_fence,
@@ -69,9 +67,12 @@ from enforcer.stores.claims import (
     stays_clean,
     weakest_guarantee,
 )
-from enforcer.stores.etcd import cleans
-from enforcer.stores.etcd.board import EtcdConflictBoard
+from enforcer.stores.confirmed_tokens import ConfirmedTokens
+from enforcer.stores.conflict_board import HasConflictBoard
+from enforcer.stores.contact import TracksContact
+from enforcer.stores.etcd import clean_releases
 from enforcer.stores.etcd.boot_counts import BootCounts
+from enforcer.stores.etcd.conflict_board import EtcdConflictBoard
 from enforcer.stores.etcd.connection.api import (
     Etcd,
     delete,
@@ -89,7 +90,7 @@ from enforcer.stores.etcd.grants import grant_ops, last_grant_key
 from enforcer.stores.etcd.joining import JoinHandshake
 from enforcer.stores.etcd.mount_board import EtcdMountBoard
 from enforcer.stores.etcd.rebuild import EtcdRebuild
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import (
     KeyLayout,
     read_holder,
@@ -97,17 +98,16 @@ from enforcer.stores.etcd.records import (
     write_fence,
     write_lease,
 )
-from enforcer.stores.etcd.room import EtcdSpaceCheck
 from enforcer.stores.etcd.rosters import EtcdRosters
-from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.etcd.seen_record import SeenRecord
 from enforcer.stores.etcd.snapshots import EtcdOverview, EtcdSnapshot, SnapshotReader
+from enforcer.stores.etcd.space_check import EtcdSpaceCheck
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.interface import CanBeFull, KeepsCleanReleases, ShowsStartingBoots, TakesSnapshots, WaitsToJoin
 from enforcer.stores.mount_board import HasMountBoard
 from enforcer.stores.rebuilding import HasRebuilder
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.stores.rosters import HasRosters
-from enforcer.stores.sure_tokens import ConfirmedTokens
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.util.replace import replace
@@ -260,10 +260,12 @@ class EtcdStore(
                 await self._joining.wait_until_joined(self._refresh_join)
                 continue
             unchanged = [if_unwritten_since(subtree, snapshot.revision) for subtree in subtrees]
-            unchanged += cleans.unchanged_compares(
+            unchanged += clean_releases.unchanged_compares(
                 self._layout, snapshot.clean_releases, snapshot.revision, one_by_one=len(luns) <= _FEW_LUNS
             )
-            clean_before, ended = cleans.consume_records(self._layout, snapshot.clean_releases, ruling.claims.values())
+            clean_before, ended = clean_releases.consume_records(
+                self._layout, snapshot.clean_releases, ruling.claims.values()
+            )
             # An older version can leave a record beside a writer's lease.
             clean_before = [x for x in clean_before if stays_clean(x, (s.lease for s in snapshot.stored))]
             since, answer, base = utc_now(), None, self._etcd.base

@@ -27,12 +27,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, Liveness, NodeRecord
 from enforcer.model.request_clock import wait_s
-from enforcer.stores import state_room, terms
+from enforcer.stores import state_space, terms
 from enforcer.stores.claims import NodeLiveness, check_fence, judge, make_refusal, merge_answers, merge_by_resource
+from enforcer.stores.confirmed_tokens import ConfirmedTokens
 from enforcer.stores.external import protocol
 from enforcer.stores.external.peer import ExternalPeer
 from enforcer.stores.external.protocol import PeerGrant, PeerState, ProtocolViolation
@@ -40,7 +41,6 @@ from enforcer.stores.external.retired import RetiredNodes, without_retired
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.interface import ObservesUses
 from enforcer.stores.retiring import RetiresNodes, check_retire
-from enforcer.stores.sure_tokens import ConfirmedTokens
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
 
@@ -385,7 +385,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         offer = luns, policy_digest
         self._published = offer  # first, because a look may repeat it meanwhile
-        entries, self._state = state_room.split_state(luns)
+        entries, self._state = state_space.split_state(luns)
         taken = self._state_fits() and await self._publish_with_state(entries, policy_digest)
         if self._published != offer:
             return  # a newer one has been sent
@@ -407,7 +407,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
         if not self._state or boot_ns() < self._state_due_ns:
             return False
         more_bytes = 0 if self._has_state else len(json.dumps(self._state)) * self._node_count
-        return state_room.has_space(self._peer.state_bytes + more_bytes, protocol.LINE_BYTES, stored=self._has_state)
+        return state_space.has_space(self._peer.state_bytes + more_bytes, protocol.LINE_BYTES, stored=self._has_state)
 
     async def _publish_with_state(self, entries: frozenset[str], policy_digest: str) -> bool:
         """Publish the entries with the state. Return False if the peer does not accept that.

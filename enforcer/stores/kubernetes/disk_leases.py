@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import UNREADABLE, Holder, Lease
-from enforcer.stores.kubernetes import cleans
+from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.connection.api import GROUP, Json, KubernetesApi
 from enforcer.stores.kubernetes.objects import ObjectClient, StoredObject, label
 from enforcer.stores.kubernetes.records import DiskLease
@@ -81,7 +81,7 @@ class DiskLeaseObjects:
         nodes = {lease.holder.node for lease in leases}
         labels = {label(_HOLDER, node) for node in nodes}
         spec = old.spec_with(leases)
-        if stays := not leases and bool(cleans.read(spec)):
+        if stays := not leases and bool(clean_releases.read(spec)):
             labels = {label(_LEFT_BY, self._node), _FREE}
         try:
             if old.leases or leases or stays:
@@ -120,7 +120,9 @@ class DiskLeaseObjects:
                 continue
             stay = set(map(id, after))
             entries = [clean[x.resource] for x in before if id(x) not in stay and x.resource in clean] if clean else []
-            fields = cleans.with_entries(found.stored.spec, entries, found.known_clean_releases) if entries else {}
+            fields = (
+                clean_releases.with_entries(found.stored.spec, entries, found.known_clean_releases) if entries else {}
+            )
             if await self.write(found.with_fields(fields), after):
                 return
 
@@ -142,9 +144,9 @@ class DiskLeaseObjects:
         cleared = False
         while found := await self.get(lun):
             spec = found.stored.spec
-            if not (records := [record for record in cleans.read(spec) if record.resource in resources]):
+            if not (records := [record for record in clean_releases.read(spec) if record.resource in resources]):
                 break
-            await self.write(found.with_fields(cleans.without(spec, records)), found.leases)
+            await self.write(found.with_fields(clean_releases.without(spec, records)), found.leases)
             cleared = True
         return cleared
 

@@ -28,7 +28,7 @@ from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.model.lease_facts import trim_facts
 from enforcer.stores.claims import Ruling, check_released, make_refusal, nearby_records, without
 from enforcer.stores.etcd.records import utc_now
-from enforcer.stores.kubernetes import cleans
+from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import DiskLease, StoreState
 
@@ -81,7 +81,11 @@ class KubernetesGrants:
         for resource in ruling.mine:
             parts.confirmed.pop(resource, None)
         if await self._write(disks, ruling, new) and await self._is_still_stored(luns, new, state):
-            before = [x for disk in disks for x in cleans.read(disk.stored.spec, state.base, disk.known_clean_releases)]
+            before = [
+                x
+                for disk in disks
+                for x in clean_releases.read(disk.stored.spec, state.base, disk.known_clean_releases)
+            ]
             taken = tuple(record for record in nearby_records(before, new) if record.resource in ruling.wanted)
             return replace(self._record_grant(ruling, token, new), clean_before=taken)
         return None
@@ -91,7 +95,7 @@ class KubernetesGrants:
         for disk in disks:
             if disk.leases:
                 self._disks.known[disk.stored.of] = disk
-            elif not cleans.read(disk.stored.spec):
+            elif not clean_releases.read(disk.stored.spec):
                 await self._disks.write(disk, ())
 
     async def _write(self, disks: Sequence[DiskLease], ruling: Ruling, new: Sequence[Lease]) -> bool:
@@ -145,7 +149,7 @@ class KubernetesGrants:
             return lease.token == tokens.get(lease.resource) and self._own.is_mine(lease)
 
         luns = {resource.lun for resource in tokens}
-        entries = {each.resource: cleans.make_entry(each.clean, base) for each in releases if each.clean}
+        entries = {each.resource: clean_releases.make_entry(each.clean, base) for each in releases if each.clean}
         async with self._disks.locked(luns):
             for resource, token in tokens.items():
                 self._parts.confirmed.pop(resource, None)

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Claim, Lease
-from enforcer.stores.kubernetes.nodes.standing import is_deposed
+from enforcer.stores.kubernetes.nodes.readiness import is_deposed
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import NodeDisk, StoreState, oldest_leases
 

@@ -10,7 +10,7 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, HeldLease, Holder, Lease, Liveness
 from enforcer.stores.claims import NodeLiveness, Ruling, judge, nearby_records
 from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
-from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
+from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness
 from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.own_record import HOLDS, OwnRecord
 from enforcer.stores.kubernetes.records import StoreState, identity_key

@@ -5,13 +5,13 @@
 kind           spec; each also has ``v`` and ``nonce``, and an empty field is left out
 =============  ========================================================================================================
 DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
-               clean: see ``cleans.py``; shown: the columns of kubectl
+               clean: see ``clean_releases.py``; shown: the columns of kubectl
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, machine (boot -> UUID);
                other nodes write fenced (boot -> by, at), untainted (beat, renewed), unheard, retired, names
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see
 ``stores/kubernetes/nodes/neighbours.py``;
-               stances, knows, misses: see ``stances.py``;
-               uses: see ``stores/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;
+               stances, knows, misses: see ``guard_modes.py``;
+               uses: see ``stores/conflict_board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;
                asks: node -> id -> resources, and answers: id -> text: see ``questions.py``
 StoreState     name; stop: the id of the last stop; stopped: its reason, until the rebuild; base: of tokens
 =============  ========================================================================================================
@@ -30,9 +30,9 @@ from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import CLAIM, POD, Holder, Lease
 from enforcer.stores import terms
-from enforcer.stores.board import DoubleUse
-from enforcer.stores.decoded import DecodeCache
-from enforcer.stores.kubernetes import cleans
+from enforcer.stores.conflict_board import DoubleUse
+from enforcer.stores.decode_cache import DecodeCache
+from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.connection.api import Json
 from enforcer.stores.kubernetes.objects import StoredObject, decoding, number, text, texts
 
@@ -102,7 +102,7 @@ class DiskLease:
     stored: StoredObject
     leases: tuple[Lease, ...]
     _known: DecodeCache[Lease] = field(default_factory=DecodeCache, compare=False, repr=False)
-    known_clean_releases: cleans.CleanReleaseCache | None = field(default=None, compare=False, repr=False)
+    known_clean_releases: clean_releases.CleanReleaseCache | None = field(default=None, compare=False, repr=False)
 
     @classmethod
     def read(cls, stored: StoredObject, before: DiskLease | None = None) -> DiskLease:
@@ -112,7 +112,7 @@ class DiskLease:
             records = [(stored.of, node, each) for node, each in _listed(stored.spec.get("holders", {}))]
             known = before._known.decode_next(_read_lease, records)
         leases = tuple(sorted(known.values, key=_TOKEN))
-        return cls(stored, leases, known, cleans.decode_field(stored.spec, before.known_clean_releases))
+        return cls(stored, leases, known, clean_releases.decode_field(stored.spec, before.known_clean_releases))
 
     def with_fields(self, fields: Json) -> DiskLease:
         """Return it with other fields beside the leases, for the next write."""
@@ -136,7 +136,7 @@ class DiskLease:
         return {
             "holders": holders,
             "shown": shown,
-            **cleans.without_touched(self.stored.spec, touching, self.known_clean_releases),
+            **clean_releases.without_touched(self.stored.spec, touching, self.known_clean_releases),
         }
 
     def _record_of(self, lease: Lease) -> Json:

@@ -25,11 +25,11 @@ from enforcer.node.session import SessionFacts
 from enforcer.settings import StoreSettings
 from enforcer.stores.etcd.records import MAX_EARLIER_BOOTS, utc_now
 from enforcer.stores.kubernetes.connection.api import KubernetesApi
-from enforcer.stores.kubernetes.mark import RenewalMark, read_mark, write_mark
 from enforcer.stores.kubernetes.nodes import ring
 from enforcer.stores.kubernetes.nodes.node_info import node_info
 from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.records import NodeSession, system_uuid
+from enforcer.stores.kubernetes.renewal_mark import RenewalMark, read_mark, write_mark
 from enforcer.stores.kubernetes.sessions import SessionTracker, has_taint, node_path
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import BadConfiguration, Hint, LeaseLost, StoreUnavailable

@@ -17,8 +17,8 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import UNREPORTED, Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, NodeRecord
 from enforcer.node.session import SessionFacts
-from enforcer.stores.board import DoubleUse, HasConflictBoard
 from enforcer.stores.claims import check_fence, fence_command
+from enforcer.stores.conflict_board import DoubleUse, HasConflictBoard
 from enforcer.stores.interface import (
     EstimatesAbsences,
     FindsUnleasedUses,
@@ -31,13 +31,12 @@ from enforcer.stores.interface import (
 from enforcer.stores.kubernetes.connection.api import DIAGNOSE_HINT, WEBHOOK, KubernetesApi
 from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
 from enforcer.stores.kubernetes.grants import KubernetesGrants
-from enforcer.stores.kubernetes.looks import KubernetesReader, KubernetesSnapshot
 from enforcer.stores.kubernetes.nodes import node_label
 from enforcer.stores.kubernetes.nodes.absences import AbsenceEstimator
 from enforcer.stores.kubernetes.nodes.neighbours import NeighbourTracker
 from enforcer.stores.kubernetes.nodes.questions import PodQuestions
-from enforcer.stores.kubernetes.nodes.standing import StoreReadiness as OwnStanding
-from enforcer.stores.kubernetes.nodes.standing import is_deposed
+from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness as OwnStanding
+from enforcer.stores.kubernetes.nodes.readiness import is_deposed
 from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.nodes.taints import TaintWatcher
 from enforcer.stores.kubernetes.own_leases import OwnLeaseSync
@@ -46,6 +45,7 @@ from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.rebuild import KubernetesRebuild
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession, lease_identity
 from enforcer.stores.kubernetes.sessions import SessionTracker
+from enforcer.stores.kubernetes.snapshots import KubernetesReader, KubernetesSnapshot
 from enforcer.stores.rebuilding import HasRebuilder
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.util.errors import EnforcerError, NodeLive

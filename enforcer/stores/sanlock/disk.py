@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from typing import TypeVar
 
-from enforcer.stores.attendance import ContactTracker
+from enforcer.stores.contact import ContactTracker
 from enforcer.stores.sanlock.area import AreaImage, RecordArea
 from enforcer.stores.sanlock.client import LockSpace
 from enforcer.stores.sanlock.standstill import STILL_TIMEOUTS, StandstillDetector

@@ -23,7 +23,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.reservations.roster import RosterMember
 from enforcer.stores import rosters, terms
-from enforcer.stores.decoded import DecodeCache
+from enforcer.stores.decode_cache import DecodeCache
 from enforcer.util.errors import StoreUnavailable
 
 VERSION = 1

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from enforcer.model.disks.disk_facts import JOINED, STATE
 from enforcer.model.lease import NodeRecord
-from enforcer.stores import state_room
+from enforcer.stores import state_space
 from enforcer.stores.sanlock.records import NodeEntry, SanlockRecords
 from enforcer.stores.sanlock.snapshot import SanlockSnapshot
 
@@ -32,12 +32,12 @@ class NodePublication:
             return plain
         whole = replace(plain, luns=tuple(sorted((*plain.luns, self.state, _join_marker(entry, snapshot)))))
         used_bytes = snapshot.used_bytes + (0 if whole == entry else _size(whole) - _size(entry))
-        return whole if state_room.has_space(used_bytes, snapshot.max_bytes, stored=_has_state(entry)) else plain
+        return whole if state_space.has_space(used_bytes, snapshot.max_bytes, stored=_has_state(entry)) else plain
 
 
 def must_drop_states(records: SanlockRecords, used_bytes: int, max_bytes: int) -> bool:
     """Return True if there are states that take space which other records may need."""
-    return state_room.is_crowded(used_bytes, max_bytes) and any(map(_has_state, records.nodes.values()))
+    return state_space.is_crowded(used_bytes, max_bytes) and any(map(_has_state, records.nodes.values()))
 
 
 def without_states(records: SanlockRecords) -> SanlockRecords:

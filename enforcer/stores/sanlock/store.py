@@ -39,8 +39,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, LeaseStatus, NodeRecord
 from enforcer.model.lease_names import is_name
 from enforcer.model.request_clock import wait_s
-from enforcer.stores import state_room
-from enforcer.stores.attendance import TracksContact
+from enforcer.stores import state_space
 from enforcer.stores.claims import (
     NodeLiveness,
     check_fence,
@@ -54,6 +53,8 @@ from enforcer.stores.claims import (
     touched_clean_releases,
     without,
 )
+from enforcer.stores.confirmed_tokens import ConfirmedTokens
+from enforcer.stores.contact import TracksContact
 from enforcer.stores.etcd.records import utc_now
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.interface import HasPaths, KeepsCleanReleases
@@ -72,7 +73,6 @@ from enforcer.stores.sanlock.queue import StepPlan, StepQueue
 from enforcer.stores.sanlock.records import SanlockRecords
 from enforcer.stores.sanlock.rosters import SanlockRosters
 from enforcer.stores.sanlock.snapshot import SanlockSnapshot, is_gone, with_own_node
-from enforcer.stores.sure_tokens import ConfirmedTokens
 from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 
 log = logging.getLogger(__name__)
@@ -319,7 +319,7 @@ class SanlockStore(TracksContact, HasPaths, HasRosters, KeepsCleanReleases, Reti
     # -- what befalls nodes ----------------------------------------------------------------------------------------
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
-        self._publication = node_states.NodePublication(policy_digest, *state_room.split_state(luns))
+        self._publication = node_states.NodePublication(policy_digest, *state_space.split_state(luns))
         try:
             await self._publish(await self._read_snapshot(CALL_S))
         except EnforcerError:

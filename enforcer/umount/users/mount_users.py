@@ -8,11 +8,11 @@ from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.umount.users.answer import by_owner, pids_of
 from enforcer.umount.users.namespaces import read_all
 from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.umount.users.processes import ProcessScanner, ScanTarget
 from enforcer.umount.users.subject import NamespaceMounts
+from enforcer.umount.users.use_report import by_owner, pids_of
 
 
 def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owner]]:

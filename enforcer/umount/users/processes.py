@@ -21,8 +21,8 @@ from pathlib import Path
 
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.nodes import filesystem_of, number_of
+from enforcer.storage.timed_calls import TimedCalls
 from enforcer.umount.users.lookup import mount_id, read
 
 _FLAGS = b"flags:\t"

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage.in_time import TimedCalls
 from enforcer.storage.sysfs import Unreadable, children, device_dir, linked_devices, read_bytes, read_dev, read_text
+from enforcer.storage.timed_calls import TimedCalls
 from enforcer.util.escape import for_terminal
 
 _LOOP_INFO = struct.Struct("=QQQ")  # lo_device, lo_inode, lo_rdevice: include/uapi/linux/loop.h

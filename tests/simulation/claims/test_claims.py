@@ -22,7 +22,7 @@ from lab_claims import (
 )
 from lab_site import ask, away, check, end, leases, restart
 
-from enforcer.daemon.claims import claimant, signs, stored
+from enforcer.daemon.claims import claim_file, claimant, mobility
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.storage import Lun
@@ -206,7 +206,7 @@ def test_a_claim_that_the_file_cannot_lose_stays_published(monkeypatch):
         end(mount(site, 0, disk := attach(one, lun)))
         forgive("warning")
         with monkeypatch.context() as patch:
-            patch.setattr(stored, "atomic_file", SimpleNamespace(write=fail))
+            patch.setattr(claim_file, "atomic_file", SimpleNamespace(write=fail))
             one.boot.kernel.block.remove(disk)
             sleep(3 * READY_S)
             assert mount(site, 1, there := attach(two, lun)).error == errno.EBUSY
@@ -300,7 +300,7 @@ def test_beside_pods_a_claim_outlasts_the_boot_soon_after_its_disk_has_got_a_lin
 
 @each_default
 def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
-    init, lun = signs.MobilityScanner.__init__, Lun(7)
+    init, lun = mobility.MobilityScanner.__init__, Lun(7)
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
@@ -308,7 +308,7 @@ def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
 
         init(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(signs.MobilityScanner, "__init__", with_resource)
+    monkeypatch.setattr(mobility.MobilityScanner, "__init__", with_resource)
 
     def story(site):
         set_up(site, default)

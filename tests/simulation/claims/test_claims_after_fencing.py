@@ -9,7 +9,7 @@ from lab_claims import RULE, fence, forgive, last_refusal
 from lab_contents import SETTLE_S, attach, mount, refusal
 from lab_site import TTL_S, ask, check, restart
 
-from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.fencing import manager_fencings
 from enforcer.daemon.reconcile.fenced_peers import FencedPeers
 from tests.simulation.fencing.test_manager_names import FULL, Pacemaker

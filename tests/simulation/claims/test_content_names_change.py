@@ -8,11 +8,11 @@ from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
 from lab_site import away, check, end
 
-from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
-from enforcer.daemon.leases.grant.taking import LeaseAcquirer
+from enforcer.daemon.leases.grant.acquirer import LeaseAcquirer
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.model.disks.resource import DevNum
 from tools.rig import labels

@@ -8,7 +8,7 @@ from lab_contents import RULE, SETTLE_S, attach, boot, mount, set_policy
 from lab_site import TTL_S, ask, away, check, end, restart
 
 from enforcer.daemon.boot_hold import notes
-from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses

@@ -11,8 +11,8 @@ from lab_site import TTL_S, ask, away, check, end, restart
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
 from enforcer.boot.fstab import note
-from enforcer.boot.hold import listing, switch, udev
-from enforcer.boot.hold.listing import LIST, SCRIPT, DeviceKeys, HoldVerdict, dashed
+from enforcer.boot.hold import hold_list, switch, udev
+from enforcer.boot.hold.hold_list import LIST, SCRIPT, DeviceKeys, HoldVerdict, dashed
 from enforcer.cluster.pacemaker.pacemaker_configuration import STORED
 from enforcer.cluster.view import ClusterHealth, FencingEvent, Opinion, OpinionKind, Quorum
 from enforcer.daemon import assembly
@@ -189,7 +189,7 @@ def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, h
 
 
 def holds_pool(node, serial=""):
-    listed = listing.parse((node.boot.host.root / LIST).read_text())
+    listed = hold_list.parse((node.boot.host.root / LIST).read_text())
     return listed.verdict(DeviceKeys(serial and f"virtio.{serial}/0/local", dashed(lvm_id("pv")))) is HoldVerdict.HOLD
 
 
@@ -215,7 +215,7 @@ def add_member(node, slot=1):
 
 
 def is_called_local(node):
-    return dashed(lvm_id("pv")) in listing.parse((node.boot.host.root / LIST).read_text()).private
+    return dashed(lvm_id("pv")) in hold_list.parse((node.boot.host.root / LIST).read_text()).private
 
 
 def test_the_hold_calls_a_stack_local_only_until_its_disk_is_shared(hold):
@@ -226,7 +226,7 @@ def test_the_hold_calls_a_stack_local_only_until_its_disk_is_shared(hold):
         for node, private in ((two, (dashed(lvm_id("pv")),)), (one, ())):
             attach(node, lun)
             sleep(2 * SETTLE_S)
-            assert listing.parse((two.boot.host.root / LIST).read_text()).private == private
+            assert hold_list.parse((two.boot.host.root / LIST).read_text()).private == private
 
     check(story)
 

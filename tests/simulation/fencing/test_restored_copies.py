@@ -7,7 +7,7 @@ import shutil
 import pytest
 from lab_site import TTL_S, ask, away, check, end, hold, refusal, restart, works, writable
 
-from enforcer.keeper import counting
+from enforcer.keeper import boot_counter
 from enforcer.node import machine
 from tests.simulation.leases.test_store_moves import leave
 from tools.simulation.conditions import Fault
@@ -22,7 +22,7 @@ EVERY_S = 20
 
 @pytest.fixture
 def often(monkeypatch):
-    monkeypatch.setattr(counting, "INTERVAL_S", EVERY_S)
+    monkeypatch.setattr(boot_counter, "INTERVAL_S", EVERY_S)
 
 
 def count_of(site, boot):

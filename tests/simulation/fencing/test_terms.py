@@ -9,7 +9,7 @@ from rich.console import Console
 
 from enforcer.cli.views import render
 from enforcer.install.leaving import notify_old_cluster
-from enforcer.node.files import read_deadline
+from enforcer.node.run_files import read_deadline
 from tools.simulation.conditions import Fault
 from tools.simulation.judges.messages import EDITED, OTHER_CLUSTER
 from tools.simulation.loop import VirtualLoop

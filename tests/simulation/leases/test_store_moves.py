@@ -10,7 +10,7 @@ from enforcer.daemon.offline import detached
 from enforcer.install import leaving
 from enforcer.install.old_store import OldStore
 from enforcer.model.disks.disk_facts import LEFT
-from enforcer.model.moves import VIEW_VALID_S
+from enforcer.model.store_moves import VIEW_VALID_S
 from enforcer.stores.etcd.connection.api import put
 from enforcer.util.errors import EnforcerError
 from tests.simulation.leases.test_unleased_uses import _boot_from, _unguard

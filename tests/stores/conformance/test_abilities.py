@@ -21,13 +21,13 @@ from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.model.reservations.roster import RosterMember, RosterRole
 from enforcer.settings import StoreKind
-from enforcer.stores.attendance import ContactTracker, TracksContact
-from enforcer.stores.board import DoubleUse, HasConflictBoard, HasConflicts
+from enforcer.stores.conflict_board import DoubleUse, HasConflictBoard, HasConflicts
+from enforcer.stores.contact import ContactTracker, TracksContact
 from enforcer.stores.etcd import joining
 from enforcer.stores.etcd import rebuild as etcd_rebuild
 from enforcer.stores.etcd.connection.api import DetectsRollback
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.same_cluster import VerifyingClient
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.interface import (
     CanBeFull,
     EstimatesAbsences,

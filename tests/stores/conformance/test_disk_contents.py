@@ -9,16 +9,16 @@ from lab_asking import play
 from lab_cluster import until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.claims.signs import MobilityScanner
+from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
-from enforcer.daemon.contents.stored import ComparisonFile
+from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.health.coverage import PolicyCoverage
 from enforcer.daemon.health.report import HealthReport
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import DevNum

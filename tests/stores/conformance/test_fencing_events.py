@@ -10,7 +10,7 @@ from lab_asking import play
 from lab_cluster import Cluster, until
 
 from enforcer.daemon.control.events import Event, EventPublisher
-from enforcer.daemon.fencing.node_news import NodeEvents
+from enforcer.daemon.fencing.node_events import NodeEvents
 from enforcer.model.lease import Granted, Liveness
 
 

@@ -10,7 +10,7 @@ from enforcer.stores.etcd import joining, snapshots
 from enforcer.stores.etcd.connection.api import Etcd
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.kubernetes import session
-from enforcer.stores.kubernetes.nodes import standing
+from enforcer.stores.kubernetes.nodes import readiness
 from enforcer.util.clock import boot_ns
 
 
@@ -66,7 +66,7 @@ def test_a_node_joins_again_if_two_answers_hide_a_long_absence(monkeypatch, wait
 @pytest.mark.parametrize("cluster", ["kubernetes"], indirect=True)
 def test_a_late_answer_of_kubernetes_is_no_recent_renewal(cluster: Cluster, monkeypatch) -> None:
     async def scenario(c: Cluster) -> None:
-        node, clock = await c.boot("node-1"), Clock(monkeypatch, session, standing)
+        node, clock = await c.boot("node-1"), Clock(monkeypatch, session, readiness)
         clock.stands_still_in(node.session._sessions, "change", 10)
         await node.session.renew(budget_s=30)
         assert node.store.readiness.reached_since_ns()

@@ -8,7 +8,7 @@ from typing import Any, cast
 from lab_asking import play
 from lab_cluster import Cluster
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted

@@ -18,7 +18,7 @@ from lab_cluster import Node, until
 from lab_engines import ENGINES, WITH_ABSENCES, Absence, Engine
 from lab_sanlock import JOIN_S
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.model import request_clock
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, LeaseStatus, Liveness

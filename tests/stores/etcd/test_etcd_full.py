@@ -16,7 +16,7 @@ from test_etcd_setup import Host
 from enforcer.frontend.control_client import ControlClient
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.records import KeyLayout
-from enforcer.stores.etcd.room import EtcdSpaceCheck
+from enforcer.stores.etcd.space_check import EtcdSpaceCheck
 from enforcer.util.errors import StoreFull
 from tools.lab import debian_etcd, pace
 

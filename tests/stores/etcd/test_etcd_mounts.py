@@ -9,7 +9,7 @@ from lab_asking import play
 from lab_cluster import Cluster, Node
 from test_etcd_upgrade import OldNode, share
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.stores.etcd.connection.api import delete

@@ -15,7 +15,7 @@ import pytest
 from lab_waiting import LONG_S
 
 from enforcer.settings import StoreKind, StoreSettings
-from enforcer.stores.etcd.visit import run_preflight
+from enforcer.stores.etcd.preflight import run_preflight
 from enforcer.util.errors import StoreUnavailable
 from tools.lab import pace, process
 from tools.lab.machines.images import CHECKOUT

@@ -14,13 +14,13 @@ from released_versions import SINCE_0_3, V0_1, V0_2B, Version, each_version, sti
 
 from enforcer.model.lease import Holder
 from enforcer.stores.etcd import rebuild
-from enforcer.stores.etcd.board import EtcdConflictBoard
+from enforcer.stores.etcd.conflict_board import EtcdConflictBoard
 from enforcer.stores.etcd.connection.api import Etcd, put
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.joining import JoinHandshake
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout
-from enforcer.stores.etcd.same_cluster import VerifyingClient
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 
 
 async def restore(url: str, records: list[dict[str, Any]]) -> None:

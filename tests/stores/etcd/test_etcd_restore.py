@@ -17,11 +17,11 @@ from lab_late import kept_back
 from enforcer.linux.files import file_lock
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
-from enforcer.stores.etcd import joining, rebuild, same_cluster
+from enforcer.stores.etcd import joining, rebuild, verifying_client
 from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
 from enforcer.stores.etcd.connection.client import EtcdClient
-from enforcer.stores.etcd.same_cluster import VerifyingClient
 from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.rebuilding import RebuildReport
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
@@ -193,7 +193,7 @@ def test_a_node_that_was_away_grants_nothing_from_a_restored_copy(server: EtcdSe
 
 
 def test_the_keeper_notices_a_bumped_restore_without_the_daemon(server: EtcdServer, monkeypatch) -> None:
-    monkeypatch.setattr(same_cluster, "SAVE_S", 0.0)
+    monkeypatch.setattr(verifying_client, "SAVE_S", 0.0)
 
     async def scenario() -> None:
         node = Node.of(server, "node-1")
@@ -253,7 +253,7 @@ def test_a_stranger_stops_nothing_and_a_stop_ends_no_session_of_a_node_that_has_
 
 
 def test_a_node_stops_a_restored_etcd_even_if_it_cannot_write_that_down(server: EtcdServer, monkeypatch) -> None:
-    monkeypatch.setattr(same_cluster, "LOCK_S", 0.0)
+    monkeypatch.setattr(verifying_client, "LOCK_S", 0.0)
 
     async def scenario() -> None:
         away, holder = nodes = [Node.of(server, name) for name in NAMES[:2]]
@@ -261,7 +261,7 @@ def test_a_node_stops_a_restored_etcd_even_if_it_cannot_write_that_down(server: 
         backup = Backup(server, WAYS[0])
         await holder.must_take("a")
         backup.restore()
-        with file_lock.locked(server.workdir / NAMES[1] / same_cluster.LOCK, 60):
+        with file_lock.locked(server.workdir / NAMES[1] / verifying_client.LOCK, 60):
             assert "went back in time" in await holder.round()
             assert "the lease store is stopped" in (await refusal(away, "a")).reason
 

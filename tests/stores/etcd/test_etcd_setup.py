@@ -28,13 +28,13 @@ from lab_tls import PASSWORD, Secured, put, secured
 from enforcer import __file__ as enforcer_file
 from enforcer import settings
 from enforcer.cli.arguments import parser
+from enforcer.cli.setup import daemon_start
 from enforcer.cli.setup import etcd as setup
-from enforcer.cli.setup import starting
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.node import identity
 from enforcer.policy import parse
-from enforcer.stores.etcd import visit
+from enforcer.stores.etcd import preflight
 from enforcer.util.errors import EnforcerError, Exit, PrerequisiteMissing
 from enforcer.util.json_fields import mappings
 from tools.lab.servers.etcd import EtcdServer as Members
@@ -102,7 +102,9 @@ class Host:
 
     def start_as_it_is(self) -> None:
         self._systemctl(("systemctl", "restart"))
-        until(lambda: mappings(starting.status(ControlClient(self.socket)), "findings"), "the daemon does not answer")
+        until(
+            lambda: mappings(daemon_start.status(ControlClient(self.socket)), "findings"), "the daemon does not answer"
+        )
 
     def stop(self) -> None:
         if self._daemons:
@@ -171,7 +173,7 @@ def server(tmp_path: Path) -> Iterator[Members]:
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(visit, "_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(preflight, "_TIMEOUT_S", 2.0)
 
 
 def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(host, server: Members) -> None:

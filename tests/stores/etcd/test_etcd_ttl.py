@@ -26,8 +26,8 @@ from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.wiring.core import StartOptions
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper
-from enforcer.node.files import read_deadline
 from enforcer.node.identity import read_session
+from enforcer.node.run_files import read_deadline
 from tools.rig.gate import FakeGate
 
 BOTH = ("enforcer-keeper", "enforcerd")

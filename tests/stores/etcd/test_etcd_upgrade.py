@@ -20,7 +20,7 @@ from lab_waiting import LONG_S
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied, Granted
 from enforcer.model.lease_names import resource_of
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 
 CODE = Path(released_program.__file__).parent / "samples/stores/etcd-node.zip"
 PROGRAM = Path(__file__).parents[1] / "released_etcd_node.py"

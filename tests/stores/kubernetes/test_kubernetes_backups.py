@@ -8,7 +8,7 @@ from lab_asking import play
 from lab_block_nodes import released_node, released_source
 from lab_kubernetes import refused
 from released_versions import V0_5
-from test_kubernetes_cleans import unmounted
+from test_kubernetes_clean_releases import unmounted
 
 from enforcer.stores.kubernetes import backups
 from enforcer.stores.kubernetes.connection.api import ROOT

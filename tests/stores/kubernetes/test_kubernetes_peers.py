@@ -17,7 +17,7 @@ from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.health import peers
 from enforcer.model.node_state import GateState, GuardLevel, LunGuard
 from enforcer.model.obstacles import Obstacle, ObstacleCause
-from enforcer.stores.kubernetes import visit
+from enforcer.stores.kubernetes import preflight
 from enforcer.stores.kubernetes.nodes import absences, neighbours, ring
 from enforcer.stores.kubernetes.own_record import SEES
 from enforcer.util.clock import boot_ns
@@ -132,14 +132,14 @@ def test_in_one_sweep_each_node_learns_of_a_node_that_could_not_take_over(site):
 
 def test_a_new_node_reads_whether_the_running_ones_only_record(site, monkeypatch):
     async def others():
-        return PeerRecords("new", await visit.live_nodes(site.cluster.access_of("new")), ())
+        return PeerRecords("new", await preflight.live_nodes(site.cluster.access_of("new")), ())
 
     async def scenario(_):
         first, _ = await site.boot(2, a=AUDIT)
         assert (await others()).all_on_trial()
         await tell(first, a=ENFORCE)
         assert (found := await others()).live == ["node-0", "node-1"] and not found.all_on_trial()
-        monkeypatch.setattr(visit, "time", SimpleNamespace(time=lambda: time.time() + 3600))
+        monkeypatch.setattr(preflight, "time", SimpleNamespace(time=lambda: time.time() + 3600))
         assert (await others()).live == []
 
     play(site, scenario)

@@ -9,7 +9,7 @@ from lab_block_nodes import released_node, released_source
 from lab_cluster import until
 from lab_kubernetes import KubernetesCluster, refused, sweep
 from released_versions import Version, since_0_2b, still
-from test_kubernetes_cleans import RECORD, unmounted
+from test_kubernetes_clean_releases import RECORD, unmounted
 from test_kubernetes_watch import TTL_S, Time, fenced
 
 from enforcer.stores.kubernetes.nodes import ring

@@ -10,7 +10,7 @@ from lab_cluster import until
 from lab_kubernetes import refused, sweep
 
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 
 
 async def shared(node):

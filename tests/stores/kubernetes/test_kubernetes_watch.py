@@ -12,11 +12,11 @@ from lab_kubernetes import refused, sweep
 
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disks.disk_facts import USE
-from enforcer.stores.kubernetes import disk_leases, looks, session, sessions
-from enforcer.stores.kubernetes.nodes import ring, standing, taints
+from enforcer.stores.kubernetes import disk_leases, session, sessions, snapshots
+from enforcer.stores.kubernetes.nodes import readiness, ring, taints
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
-from tests.stores.kubernetes.test_kubernetes_cleans import unmounted
+from tests.stores.kubernetes.test_kubernetes_clean_releases import unmounted
 
 RENEW_S = 10
 TTL_S = 40  # as enforcer setup --kubernetes writes them
@@ -32,7 +32,7 @@ class Time:
         self.keepers = []
         self.daemons = []
         cluster.ttl_s = TTL_S
-        for module in (looks, ring, session, sessions, standing, taints):
+        for module in (snapshots, ring, session, sessions, readiness, taints):
             patch.setattr(module, "boot_ns", lambda: self._began_ns + int(self.now_s * 1e9))
 
     def run(self, *nodes):

@@ -20,7 +20,7 @@ from lab_lease_nodes import ROOT, Node, until
 
 from enforcer.cli.leased_command import GRACE_S
 from enforcer.client import Client, ClientError
-from enforcer.node.named import read_named
+from enforcer.node.named_lease_file import read_named
 
 Boot = Callable[..., Node]
 ENFORCER = [sys.executable, "-m", "enforcer.cli.main"]

@@ -17,7 +17,7 @@ from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.frontend.control_client import ControlClient
 from enforcer.install import units
-from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.keeper.watchdog_control import UseProbe
 from enforcer.settings import membership
 from tools.rig.tables import DictTables
 

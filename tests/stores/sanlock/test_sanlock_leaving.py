@@ -18,7 +18,7 @@ from lab_sanlock import JOIN_S, Disk, SanlockHosts, create
 from enforcer import settings
 from enforcer.install import cluster_change, layout, lock_space, package
 from enforcer.install.lock_space import LockSpaces
-from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.keeper.watchdog_control import UseProbe
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.node.identity import boot_id

@@ -16,8 +16,8 @@ from veto_disks import Image
 from veto_marks import MIB, anything, bounded, only, owners, seen
 
 from enforcer.storage.marks import mmp, ocfs2
-from enforcer.storage.marks.local import LocalNames
-from enforcer.storage.marks.look import HEAD_BYTES, read_all_marks
+from enforcer.storage.marks.local_names import LocalNames
+from enforcer.storage.marks.reader import HEAD_BYTES, read_all_marks
 
 
 @pytest.fixture(scope="session")

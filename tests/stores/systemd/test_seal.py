@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.boot.fstab.tables import unit_name
-from enforcer.boot.seal import WAITING, MountPointGuard
+from enforcer.boot.seal_commands import WAITING, MountPointGuard
 from enforcer.install import seal
 from tools.scaling.first_uses import Work, _calls_counted
 

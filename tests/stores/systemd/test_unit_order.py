@@ -16,9 +16,9 @@ import pytest
 from enforcer.install import layout
 from enforcer.install.layout import File
 from enforcer.install.node import InstallRoot
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from enforcer.settings import PathSettings
-from enforcer.stores.kubernetes import mark
+from enforcer.stores.kubernetes import renewal_mark
 
 DAEMON = "enforcerd.service"
 IMPORTS = ("zfs-import-cache.service", "zfs-import-scan.service")
@@ -153,7 +153,7 @@ def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_
     assert not plan.of(unit, "ConditionKernelCommandLine")
     paths = PathSettings()
     assert {each.split()[0] for each in plan.of(unit, "ConditionPathExists")} == {
-        f"{paths.state_dir}/{mark.FILE}",
+        f"{paths.state_dir}/{renewal_mark.FILE}",
         f"!{CONTROL_SOCKET}",
         "!/proc/vmcore",
     }

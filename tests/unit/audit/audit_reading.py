@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from enforcer.audit.read.reader import ALL, last, parts_to_read
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
 
 
 def read(path: Path, *, rotated: bool = False, wanted: RecordFilter = ALL) -> Iterator[AuditRecord]:

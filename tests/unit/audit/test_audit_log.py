@@ -22,8 +22,8 @@ from lab_waiting import HANG_S, LONG_S, wait_for
 from enforcer.audit import writer
 from enforcer.audit.log_file import files, lines
 from enforcer.audit.read.following import follow
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.reader import ALL, last
-from enforcer.audit.read.reading import LogReader
 from enforcer.audit.read.verify import Verification, verify
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.writer import AuditLog

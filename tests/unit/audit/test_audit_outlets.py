@@ -35,7 +35,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lab_waiting import HANG_S, LONG_S
 
-from enforcer.audit import buildid, tell
+from enforcer.audit import buildid, caller_terminal
 from enforcer.audit.buildid import BuildIdReader
 from enforcer.audit.journal import REFUSED as REFUSED_ID
 from enforcer.audit.journal import Journal, encode, fields
@@ -48,19 +48,19 @@ from enforcer.model.disks.resource import UseKind
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:
-    assert tell.format_refusal(view(REFUSED), UTC) == (
+    assert caller_terminal.format_refusal(view(REFUSED), UTC) == (
         "enforcer: /dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY). "
         "Event E-1a2b3c-17: enforcer explain E-1a2b3c-17"
     )
-    assert "gone but may still write; not mounted (EBUSY)" in tell.format_refusal(view(STRANDED), UTC)
-    assert "/dev/sdb1: the kernel's table holds no live lease; not mounted (EPERM)" in tell.format_refusal(
+    assert "gone but may still write; not mounted (EBUSY)" in caller_terminal.format_refusal(view(STRANDED), UTC)
+    assert "/dev/sdb1: the kernel's table holds no live lease; not mounted (EPERM)" in caller_terminal.format_refusal(
         view(GUARD_ONLY)
     )
 
 
 @given(hostile)
 def test_a_hostile_name_never_reaches_the_callers_terminal_and_never_hides_the_event(name: str) -> None:
-    text = tell.format_refusal(AuditRecord.from_json({**hostile_record(name), "id": "E-1a2b3c-17"}))
+    text = caller_terminal.format_refusal(AuditRecord.from_json({**hostile_record(name), "id": "E-1a2b3c-17"}))
     assert text.isprintable() and len(text) <= 640
     assert text.endswith("enforcer explain E-1a2b3c-17")
 
@@ -74,17 +74,17 @@ def test_one_line_is_written_to_the_terminal_of_the_caller() -> None:
     tty.setraw(slave)
     child = _child(stderr=slave)
     try:
-        began = tell.start_ticks(child.pid)
-        assert tell.notify_caller(child.pid, began, "enforcer: no\x1b[2J")
+        began = caller_terminal.start_ticks(child.pid)
+        assert caller_terminal.notify_caller(child.pid, began, "enforcer: no\x1b[2J")
         assert os.read(master, 4096) == b"enforcer: no\\x1b[2J\r\n"
-        assert not tell.notify_caller(child.pid, began + 1, "another process has this pid now")
-        assert not tell.notify_caller(child.pid, 0, "nobody knows when it began")
+        assert not caller_terminal.notify_caller(child.pid, began + 1, "another process has this pid now")
+        assert not caller_terminal.notify_caller(child.pid, 0, "nobody knows when it began")
     finally:
         child.kill()
         child.communicate()
         os.close(master)
         os.close(slave)
-    assert not tell.notify_caller(child.pid, began, "it is gone")
+    assert not caller_terminal.notify_caller(child.pid, began, "it is gone")
 
 
 @pytest.mark.parametrize("flags", [os.O_PATH, os.O_RDONLY], ids=["path", "reading"])
@@ -94,7 +94,7 @@ def test_where_the_caller_cannot_write_nobody_writes_for_him(flags: int) -> None
     errors = os.open(os.ttyname(slave), flags | os.O_NOCTTY)
     child = _child(stderr=errors)
     try:
-        assert not tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
+        assert not caller_terminal.notify_caller(child.pid, caller_terminal.start_ticks(child.pid), "no")
         os.set_blocking(master, False)
         with pytest.raises(BlockingIOError):
             os.read(master, 1)
@@ -112,17 +112,17 @@ def test_what_is_no_terminal_is_not_even_opened(tmp_path: Path, monkeypatch: pyt
         assert not flags & os.O_WRONLY
         return real(path, flags, **more)
 
-    monkeypatch.setattr(tell.os, "open", reading_only)
+    monkeypatch.setattr(caller_terminal.os, "open", reading_only)
     file = tmp_path / "errors"
     with file.open("wb") as errors:
         child = _child(stderr=errors.fileno())
         try:
-            assert not tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
+            assert not caller_terminal.notify_caller(child.pid, caller_terminal.start_ticks(child.pid), "no")
         finally:
             child.kill()
             child.communicate()
     assert file.read_bytes() == b""
-    assert not tell._is_terminal(Path("/dev/null").stat())
+    assert not caller_terminal._is_terminal(Path("/dev/null").stat())
 
 
 def test_a_terminal_that_takes_no_more_output_holds_nobody_up() -> None:
@@ -135,7 +135,7 @@ def test_a_terminal_that_takes_no_more_output_holds_nobody_up() -> None:
     child = _child(stderr=slave)
     try:
         began = time.monotonic()
-        tell.notify_caller(child.pid, tell.start_ticks(child.pid), "no")
+        caller_terminal.notify_caller(child.pid, caller_terminal.start_ticks(child.pid), "no")
         assert time.monotonic() - began < LONG_S
     finally:
         child.kill()
@@ -148,7 +148,7 @@ def test_terminals_that_hang_keep_a_few_callers_and_then_nobody(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     over = threading.Event()
-    monkeypatch.setattr(tell, "notify_caller", lambda *_: over.wait(HANG_S))
+    monkeypatch.setattr(caller_terminal, "notify_caller", lambda *_: over.wait(HANG_S))
     recorder = AuditRecorder(tmp_path / "log", ORIGIN, None, on_verdict=lambda *_: None)
     waited_for = [recorder.record_verdict(intent(number), REFUSED, 1) for number in range(1, 41)]
     assert len([told for told in waited_for if told is not None]) == MAX_NOTIFICATIONS
@@ -167,9 +167,9 @@ def test_the_start_time_is_found_behind_a_name_with_parentheses(tmp_path: Path) 
     stat = b"12 (evil) R 1 (x) S " + b" ".join(b"%d" % n for n in range(4, 60))
     (tmp_path / "12").mkdir()
     (tmp_path / "12/stat").write_bytes(stat)
-    assert tell.start_ticks(12, tmp_path) == 22
+    assert caller_terminal.start_ticks(12, tmp_path) == 22
     (tmp_path / "12/stat").write_bytes(b"")
-    assert tell.start_ticks(12, tmp_path) == 0
+    assert caller_terminal.start_ticks(12, tmp_path) == 0
 
 
 @pytest.fixture

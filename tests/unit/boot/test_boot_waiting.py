@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.boot import check, main, waiting
+from enforcer.boot import fsck as check
+from enforcer.boot import main, waiting
 from enforcer.boot.fstab import note, tables
 from enforcer.util.errors import EnforcerError, NotRunning
 

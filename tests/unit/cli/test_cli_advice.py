@@ -8,7 +8,7 @@ import os
 import pytest
 from lab_day import enforcer
 
-from enforcer.cli.setup import starting
+from enforcer.cli.setup import daemon_start
 from enforcer.linux import switch
 from enforcer.util.errors import PrerequisiteMissing
 
@@ -50,7 +50,7 @@ def test_while_off_commands_say_how_to_switch_on_and_no_set_up_starts(tmp_path, 
     for words in (["drain"], ["setup", "--pair", tmp_path / "disk", "--host-id", "1", "--reserve", "wwn-0x5a"]):
         assert f"hint: {advice}" in enforcer("--socket", tmp_path / "none", *words).err
     with pytest.raises(PrerequisiteMissing):
-        starting.check_units(lambda _: (0, "loaded"))
+        daemon_start.check_units(lambda _: (0, "loaded"))
 
 
 @pytest.mark.parametrize(("mask", "advised"), [("wwn-0x5*", False), ("wwn-0x6*", True)])

@@ -16,7 +16,7 @@ from enforcer.cli.planning import sbd_settings
 from enforcer.cli.setup import kubernetes
 from enforcer.install.pair.services import OPTIONS, PairServices
 from enforcer.policy import parse
-from enforcer.policy.checks import cases, never
+from enforcer.policy.checks import cases, mask_warnings
 from enforcer.policy.document import LocatedErrors
 from enforcer.util.errors import EnforcerError
 from tests.unit.cli.planning.test_next_boot import PLAIN, node  # noqa: F401, a fixture
@@ -82,7 +82,7 @@ def test_an_odd_character_in_any_gap_of_a_line_is_found(tmp_path, table, text):
 
 @pytest.mark.parametrize(
     ("text", "warnings"),
-    [(RULE, lambda x: never.warnings(parse.parse(x))), (SETTINGS, lambda x: settings.parse(x).warnings)],
+    [(RULE, lambda x: mask_warnings.warnings(parse.parse(x))), (SETTINGS, lambda x: settings.parse(x).warnings)],
     ids=["policy", "settings"],
 )
 def test_an_odd_character_anywhere_in_toml_is_named_with_its_line(text, warnings):
@@ -100,11 +100,11 @@ def test_an_odd_character_anywhere_in_toml_is_named_with_its_line(text, warnings
 
 def test_a_rule_may_name_a_real_mount_point_and_have_typography_in_its_message():
     text = RULE.replace('fstype = "xfs"', 'target = "/ann\u2019s"') + 'message = "\u201cno\u201d"\n'
-    assert not never.warnings(parse.parse(text))
+    assert not mask_warnings.warnings(parse.parse(text))
 
 
 def test_a_mask_with_a_typographic_dash_gets_a_warning_that_names_it():
-    assert "an en dash" in never.warnings(parse.parse(RULE.replace("vg:data", "vg:my\u2013data")))[0].message
+    assert "an en dash" in mask_warnings.warnings(parse.parse(RULE.replace("vg:data", "vg:my\u2013data")))[0].message
 
 
 def test_a_case_file_names_it(tmp_path):

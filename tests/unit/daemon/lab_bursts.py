@@ -14,7 +14,7 @@ from lab_node import ME, SECONDS, NodeDisks, Store, disk, turn
 from lab_waiting import until
 
 from enforcer.daemon.leases import leases
-from enforcer.daemon.leases.release import releases
+from enforcer.daemon.leases.release import releaser as releases
 from enforcer.daemon.wiring import lease_parts
 from enforcer.model.clean_release import Release
 from enforcer.model.disks.resource import DevNum, ResourceId

@@ -19,8 +19,8 @@ from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.fencing.fences import Fencer
-from enforcer.daemon.judging.answer_in_time import DeadlineJudge
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.judging.deadline_judge import DeadlineJudge
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.lvm.volumes import VolumeService
 from enforcer.daemon.pools.judge import PoolJudge
@@ -28,7 +28,7 @@ from enforcer.daemon.pools.watch import PoolWatch
 from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.requests.judge import NO_PODS, PodStages
 from enforcer.daemon.requests.request import AskEntry, Request
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.requests.stages.resolver import DeviceResolver
 from enforcer.daemon.usage.replica_flags import ReplicaFlags
 from enforcer.daemon.wiring import judging as wiring

@@ -12,7 +12,7 @@ from lab_node import SECOND, Node, turn
 from lab_waiting import until
 
 from enforcer.daemon.control.events import EventPublisher
-from enforcer.daemon.leases.lease_news import LeaseEvents
+from enforcer.daemon.leases.lease_events import LeaseEvents
 from enforcer.daemon.mounts.mount_memory import MountMemory
 from enforcer.daemon.mounts.mounts import MountTracker
 from enforcer.kernel import abi

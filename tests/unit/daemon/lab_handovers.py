@@ -11,7 +11,7 @@ from lab_node import A1, ME, OTHER, PART, SECOND, B
 from lab_volumes import GUEST, Shared, X, resource
 from lab_waiting import LONG_S
 
-from enforcer.daemon.requests.stages import agreement
+from enforcer.daemon.requests.stages import agreement_stage
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import Handover
@@ -41,8 +41,8 @@ class Side(Shared):
         monkeypatch.setattr(
             qemu, "read_process", lambda _: qemu.GuestProcess.from_command_line("kvm", f"-id 1 {self.options}".split())
         )
-        monkeypatch.setattr(agreement, "SOON_POLL_S", 0.001)
-        monkeypatch.setattr(agreement, "last_try_ns", self._soon_ns)
+        monkeypatch.setattr(agreement_stage, "SOON_POLL_S", 0.001)
+        monkeypatch.setattr(agreement_stage, "last_try_ns", self._soon_ns)
 
     def _soon_ns(self, *_):
         """A caller gets a few tries, however slow the machine is."""

@@ -19,9 +19,9 @@ from enforcer.daemon.checks import marks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases import leases as leases_module
-from enforcer.daemon.leases import session_life
+from enforcer.daemon.leases import session_liveness
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.release import releases
+from enforcer.daemon.leases.release import releaser
 from enforcer.daemon.requests import default_wait
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage import counts as use_counts
@@ -398,8 +398,8 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     refuse_at_once(monkeypatch)
     monkeypatch.setattr(leases_module, "boot_ns", node.now)
     monkeypatch.setattr(lease_parts, "boot_ns", node.now)
-    monkeypatch.setattr(releases, "boot_ns", node.now)
-    monkeypatch.setattr(session_life, "boot_ns", node.now)
+    monkeypatch.setattr(releaser, "boot_ns", node.now)
+    monkeypatch.setattr(session_liveness, "boot_ns", node.now)
     monkeypatch.setattr(use_counts, "boot_ns", node.now)
     return node
 

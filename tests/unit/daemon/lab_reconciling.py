@@ -12,16 +12,16 @@ from lab_node import ME, Node
 
 from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.daemon.leases.conflicts import ConflictTracker
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
 from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
-from enforcer.daemon.requests.stages.consent import ManagerStage
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.node.session import SessionFacts
 from enforcer.policy.rules import Defaults, Policy
-from enforcer.stores.board import ConflictBoard, LocalConflictBoard
+from enforcer.stores.conflict_board import ConflictBoard, LocalConflictBoard
 
 
 @dataclass

@@ -12,7 +12,7 @@ from lab_node import SECOND, B
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.replay_stage import ReplayStage
 from enforcer.daemon.requests.judge import NO_PODS
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag
 from tools.rig.disks import Does
 

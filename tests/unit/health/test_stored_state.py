@@ -10,7 +10,7 @@ from enforcer.health import peers
 from enforcer.model.findings import Severity
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import FindingSummary, GateState, GuardLevel, LunGuard, NodeState
-from enforcer.stores.kubernetes.nodes.stances import Sharer
+from enforcer.stores.kubernetes.nodes.guard_modes import Sharer
 from enforcer.stores.kubernetes.objects import StoredObject
 from enforcer.stores.kubernetes.records import NodeDisk
 

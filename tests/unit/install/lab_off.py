@@ -12,7 +12,7 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.install.pair.services import run_command
 from enforcer.install.switching import GateSwitch
-from enforcer.node import files
+from enforcer.node import run_files
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 
@@ -50,11 +50,11 @@ def off_and_on(where: Path) -> dict[str, object]:
     places = {"bpffs": where / "no-pins", "log_dir": where / "audit", "state_dir": where / "state"}
     chosen = settings.parse("[paths]\n" + "".join(f'{key} = "{path}"\n' for key, path in places.items()))
     switch = GateSwitch(chosen, Disks(root), run_command)
-    files.write_promises(RUN, (files.Promise("8:0", "sd", (many_luns.name(0),), ("sd",)),))
+    run_files.write_promises(RUN, (run_files.Promise("8:0", "sd", (many_luns.name(0),), ("sd",)),))
     run_command(("systemctl", "start", "enforcerd"))
 
     _fill(lacking)
     seen: dict[str, object] = {"reload": run_command(("systemctl", "daemon-reload"))[1], "off": " ".join(switch.off())}
-    seen |= {"promised": len(files.read_promises(RUN)), "runs while off": _is_active()}
+    seen |= {"promised": len(run_files.read_promises(RUN)), "runs while off": _is_active()}
     _fill(lacking)
     return seen | {"on": " ".join(switch.on()), "runs": _is_active()}

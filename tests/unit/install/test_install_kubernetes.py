@@ -21,11 +21,11 @@ from lab_machine import C, three_luns
 
 from enforcer import settings
 from enforcer.cli.doctor import node_checks
-from enforcer.cli.setup import kubernetes, starting
+from enforcer.cli.setup import daemon_start, kubernetes
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.linux.files import atomic_file
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
 from enforcer.policy import parse
 from enforcer.policy.editing import generate
 from enforcer.policy.editing.generated import PolicyFile
@@ -383,7 +383,7 @@ def test_a_strangers_kubelet_is_ignored(node: JoinedNode, how: dict) -> None:
 def test_the_daemons_are_restarted_only_while_they_do_not_run_with_these_files(node: JoinedNode, monkeypatch) -> None:
     ran, state = [], ["not-found"]
     running = {"store": {"kind": "kubernetes", "reachable": True}, "keeper": {"alive": True}}
-    monkeypatch.setattr(starting, "status", lambda client: running)
+    monkeypatch.setattr(daemon_start, "status", lambda client: running)
     node.more["runner"] = lambda command: ran.append(command[1]) or (0, state[0])
     assert "run enforcer setup without options" in refusal(node)
     state[0] = "loaded"

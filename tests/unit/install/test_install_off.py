@@ -18,13 +18,13 @@ from enforcer.boot.hold import udev
 from enforcer.cli.arguments import parser
 from enforcer.cli.commands.switch import switch
 from enforcer.frontend.output import Output
-from enforcer.keeper import watchdog_hold
+from enforcer.keeper import watchdog_control
 from enforcer.keeper.gate_report import MissingGateReporter
 from enforcer.kernel import program
 from enforcer.linux.files import atomic_file
 from enforcer.linux.switch import is_off
-from enforcer.node import files, no_gate
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node import no_gate, run_files
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
 from enforcer.util.errors import EnforcerError
 from tools.rig import many_luns
 from tools.rig.disks import Disks
@@ -32,8 +32,8 @@ from tools.rig.disks import Disks
 USED, UNUSED = many_luns.name(0), many_luns.name(1)
 FSTAB = b"/dev/a /a xfs _netdev,x-enforcer 0 2\n/dev/b /b xfs nofail"
 PROMISES = {
-    "cut": lambda run, lun: files.write_promises(run, (files.Promise("8:0", "sd", (lun,), ("sd",)),)),
-    "watchdog": lambda run, lun: files.write_promises(run, (), (lun,)),
+    "cut": lambda run, lun: run_files.write_promises(run, (run_files.Promise("8:0", "sd", (lun,), ("sd",)),)),
+    "watchdog": lambda run, lun: run_files.write_promises(run, (), (lun,)),
 }
 
 
@@ -98,13 +98,13 @@ def test_off_refuses_under_a_use_that_is_promised_and_disarms_an_unused_disk(nod
     assert "may be in use" in node.is_refused("off", "--yes")
     promise(node.run, UNUSED)
     assert f"they can take {UNUSED}" in node.type("off", "--yes")
-    assert not files.read_promises(node.run) and not files.read_resets(node.run)
+    assert not run_files.read_promises(node.run) and not run_files.read_resets(node.run)
 
 
 def test_a_promised_use_that_begins_before_the_daemon_has_ended_brings_the_daemon_back(node):
     node.at_stop = lambda: PROMISES["cut"](node.run, USED)
     node.is_refused("off", "--yes")
-    assert files.read_promises(node.run) and node.under_gate[-1].startswith("start")
+    assert run_files.read_promises(node.run) and node.under_gate[-1].startswith("start")
 
 
 def test_off_refuses_while_a_command_runs_under_a_promise(node):
@@ -113,14 +113,14 @@ def test_off_refuses_while_a_command_runs_under_a_promise(node):
 
 
 def test_off_advises_a_boot_for_a_disk_that_is_cut_already(node):
-    files.write_heartbeat(node.run, files.RevokerHeartbeat(0, 1, cut=("sd1",)))
+    run_files.write_heartbeat(node.run, run_files.RevokerHeartbeat(0, 1, cut=("sd1",)))
     assert "cut off sd1. To use that, boot with enforcer=off" in node.type("off", "--yes")
 
 
 def test_the_watchdog_counts_a_missing_gate_as_a_use_unless_off_has_checked(node, monkeypatch):
-    monkeypatch.setattr(watchdog_hold, "open_pinned", lambda _: "tables")
+    monkeypatch.setattr(watchdog_control, "open_pinned", lambda _: "tables")
     node.machine.write("pins/maps/guard", "")
-    sight = watchdog_hold.UseProbe(node.pins, node.run)
+    sight = watchdog_control.UseProbe(node.pins, node.run)
     assert sight.tables()
     for words in (("off", "--yes"), ("on",)):
         node.type(*words)
@@ -137,7 +137,7 @@ def test_the_keeper_publishes_a_missing_gate_until_that_succeeds_and_again_after
     )
 
     def tries(seconds, *, session=True, has_gate=False):
-        files.write_deadline(node.run, session * 10**15, cut_s=0, watchdog_s=0)
+        run_files.write_deadline(node.run, session * 10**15, cut_s=0, watchdog_s=0)
         before = len(answers)
         for second in seconds:
             report.tick(second * 10**9, has_gate=has_gate)
@@ -188,5 +188,5 @@ def test_off_disarms_although_no_file_can_be_replaced(node, monkeypatch):
 
     PROMISES["cut"](node.run, UNUSED)
     monkeypatch.setattr(atomic_file, "write", full)
-    assert "The gate is off" in node.type("off", "--yes") and not files.read_promises(node.run)
+    assert "The gate is off" in node.type("off", "--yes") and not run_files.read_promises(node.run)
     assert "The gate is on" in node.type("on")

@@ -14,8 +14,8 @@ from enforcer.install import reloading
 from enforcer.keeper.duties import Keeper
 from enforcer.keeper.in_force import KeeperStatePublisher, fit_to_session, renew_s
 from enforcer.model.guarantee import FencingTiers
-from enforcer.node.files import write_deadline
 from enforcer.node.identity import write_session
+from enforcer.node.run_files import write_deadline
 from enforcer.node.session import SessionFacts
 from enforcer.util.clock import boot_ns
 

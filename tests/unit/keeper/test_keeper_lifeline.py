@@ -10,11 +10,11 @@ import pytest
 
 from enforcer import settings
 from enforcer.keeper.duties import Keeper
-from enforcer.keeper.watchdog_hold import UseProbe, WatchdogController
+from enforcer.keeper.watchdog_control import UseProbe, WatchdogController
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.guarantee import FencingTiers
-from enforcer.node.files import DEAD_NS, Promise, RevokerHeartbeat, write_deadline, write_heartbeat, write_promises
 from enforcer.node.identity import read_session, read_tiers, write_session
+from enforcer.node.run_files import DEAD_NS, Promise, RevokerHeartbeat, write_deadline, write_heartbeat, write_promises
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.clock import boot_ns
 from tools.rig.tables import DictTables
@@ -40,7 +40,7 @@ def test_where_no_gate_ever_was_nothing_is_in_use(tmp_path: Path) -> None:
 
 
 def test_a_gate_that_has_vanished_may_have_left_uses(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("enforcer.keeper.watchdog_hold.open_pinned", lambda _: DictTables())
+    monkeypatch.setattr("enforcer.keeper.watchdog_control.open_pinned", lambda _: DictTables())
     (tmp_path / "maps").mkdir()
     (tmp_path / "maps/guard").touch()
     sight = UseProbe(tmp_path, tmp_path)

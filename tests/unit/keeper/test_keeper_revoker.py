@@ -17,11 +17,11 @@ from lab_waiting import HANG_S, LONG_S, until, wait_for
 
 from enforcer import settings
 from enforcer.keeper import duties
-from enforcer.keeper.revoker import RevokerMonitor, kill_if_hung
+from enforcer.keeper.revoker_monitor import RevokerMonitor, kill_if_hung
 from enforcer.linux.processes.process import stat as process_state
-from enforcer.node import files
-from enforcer.node.files import Promise, RevokerHeartbeat
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node import run_files
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
+from enforcer.node.run_files import Promise, RevokerHeartbeat
 from enforcer.util.clock import boot_ns
 
 
@@ -63,7 +63,7 @@ def test_checking_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.Mon
 def test_a_revoker_that_hangs_is_ended(
     tmp_path: Path, process: subprocess.Popen[bytes], age_ns: int, named: bool, ended: bool
 ) -> None:
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - age_ns * 1_000_000_000, process.pid))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - age_ns * 1_000_000_000, process.pid))
     proc = Path("/proc") if named else tmp_path
     if not named:
         (tmp_path / str(process.pid)).mkdir()
@@ -91,14 +91,14 @@ def test_a_revoker_that_hangs_is_ended(
 def test_a_slow_revoker_is_spared_while_another_one_would_be_in_time(
     tmp_path: Path, silent_s: int, promised: str, cut_in_s: int | None, spared: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    files.write_promises(tmp_path, (Promise("8:0", "sda", ("lun",), ("sda",)),) if promised == "disk" else ())
+    run_files.write_promises(tmp_path, (Promise("8:0", "sda", ("lun",), ("sda",)),) if promised == "disk" else ())
     write_named(tmp_path, (NamedLeaseEntry("job", 1, promised=promised == "command"),))
     if promised == "damaged":
-        (tmp_path / files.PROMISED).write_text("{")
+        (tmp_path / run_files.PROMISED).write_text("{")
     if cut_in_s is not None:
-        files.write_deadline(tmp_path, boot_ns() + cut_in_s * 10**9, cut_s=6, watchdog_s=0)
+        run_files.write_deadline(tmp_path, boot_ns() + cut_in_s * 10**9, cut_s=6, watchdog_s=0)
     with subject(COMPUTES) as slow:
-        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, slow.pid))
+        run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, slow.pid))
         patience = RevokerMonitor(tmp_path)
         assert [patience.should_spare(), patience.should_spare()] == [spared, spared]
     assert caplog.text.count("is slow") == spared
@@ -107,7 +107,7 @@ def test_a_slow_revoker_is_spared_while_another_one_would_be_in_time(
 def test_a_stuck_revoker_is_not_spared_although_no_cut_is_near(tmp_path: Path) -> None:
     with subject(DEADLOCKED) as stuck:
         wait_for(lambda: process_state(stuck.pid).state == "S")
-        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - files.DEAD_NS - 1, stuck.pid))
+        run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - run_files.DEAD_NS - 1, stuck.pid))
         assert not RevokerMonitor(tmp_path).should_spare()
 
 
@@ -124,6 +124,6 @@ def test_a_keeper_that_ends_leaves_no_silent_revoker_behind(
     places = "".join(f"{key} = '{tmp_path}'\n" for key in ("run_dir", "state_dir", "log_dir", "bpffs"))
     keeper = duties.Keeper(settings.parse(f"[node]\nname = 'node-1'\n[paths]\n{places}"))
     with subject(COMPUTES, "enforcer.revoker.main") as slow:
-        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - files.DEAD_NS - 1, slow.pid))
+        run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - run_files.DEAD_NS - 1, slow.pid))
         asyncio.run(watch_and_end())
         assert slow.wait(LONG_S) == -9

@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 
 from enforcer import settings
 from enforcer.install import cluster_change
-from enforcer.keeper import watchdog, watchdog_hold
+from enforcer.keeper import watchdog, watchdog_control
 from enforcer.keeper.duties import Keeper
 from enforcer.keeper.in_force import KeeperStatePublisher, settle_keeper_terms
 from enforcer.model.guarantee import CutReadiness
 from enforcer.model.lease import Holder
 from enforcer.node import boot_terms, guarantee_offer
-from enforcer.node.files import write_deadline
 from enforcer.node.identity import boot_id, write_session
 from enforcer.node.machine import Machine
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
+from enforcer.node.run_files import write_deadline
 from enforcer.node.session import SessionFacts
 from enforcer.settings import terms as settings_terms
 from enforcer.util.errors import EnforcerError
@@ -150,11 +150,11 @@ def test_a_host_that_loses_its_name_keeps_that_of_the_terms(node):
 @pytest.mark.parametrize(("ends", "nowayout", "kept"), [(False, 0, True), (True, 1, True), (True, 0, False)])
 def test_without_a_lease_a_watchdog_is_fed_for_as_long_as_it_runs(node, monkeypatch, ends, nowayout, kept):
     monkeypatch.setattr(watchdog, "open_watchdog", Mock())
-    monkeypatch.setattr(watchdog_hold, "_WATCHDOGS", node.place)
+    monkeypatch.setattr(watchdog_control, "_WATCHDOGS", node.place)
     (node.place / "watchdog7").mkdir()
     (node.place / "watchdog7/nowayout").write_text(f"{nowayout}\n")
     lost = node.keeper(lost=WATCHDOG).lost
-    line = watchdog_hold.WatchdogController(lost.watchdog, lost.max_tiers, pins=node.place, run_dir=node.place)
+    line = watchdog_control.WatchdogController(lost.watchdog, lost.max_tiers, pins=node.place, run_dir=node.place)
     line._feeder.feed_once()
     if ends:
         line.stop()

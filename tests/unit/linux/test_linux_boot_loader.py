@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from lab_boot_loaders import CMDLINE, GRUB, LOADER_INFO, OPTION, SYSTEMS, Tree
 
-from enforcer.linux import kernel_line
+from enforcer.linux import kernel_cmdline
 
 
 def mend(tree: Tree) -> None:
@@ -181,7 +181,7 @@ def test_any_command_line_keeps_its_other_arguments(tmp_path: Path) -> None:
         words = ["root=x", *chance.choices(pool, k=5)]
         chance.shuffle(words)
         tree.write({CMDLINE: "".join(word + chance.choice([" ", "\t", "\n", "\r\n"]) for word in words)})
-        tree.type([kernel_line.set_option_command(tmp_path / CMDLINE, OPTION)] * 2)
+        tree.type([kernel_cmdline.set_option_command(tmp_path / CMDLINE, OPTION)] * 2)
         found = (tmp_path / CMDLINE).read_text().split()
         found.remove(OPTION)
         assert found == [word for word in words if not word.startswith("lsm=")]

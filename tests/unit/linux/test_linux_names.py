@@ -13,9 +13,9 @@ from lab_groups import make_group
 from enforcer.cli.commands import drain, mount
 from enforcer.daemon.requests import callers
 from enforcer.linux.files.fs_shutdown import reachable_mounts
-from enforcer.node import groups
+from enforcer.node import cgroups
 from enforcer.storage import mounts
-from enforcer.umount.never import caller_owners
+from enforcer.umount.protected_units import caller_owners
 
 NAMES = pytest.mark.parametrize("name", [b"caf\xe9", b"a\rb", b"a\vb", b"a\x1cb", b"a\xc2\x85b", b"a\xe2\x80\xa8b"])
 
@@ -47,10 +47,10 @@ def test_a_command_gets_its_group_below_a_real_group_of_that_name(name: bytes) -
     top = make_group()
     try:
         (parent := top / os.fsdecode(name)).mkdir()
-        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, preexec_fn=lambda: groups.enter(parent)) as caller:
-            assert groups.create_group(caller.pid).parent == parent
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, preexec_fn=lambda: cgroups.enter(parent)) as caller:
+            assert cgroups.create_group(caller.pid).parent == parent
     finally:
-        groups.remove(top)
+        cgroups.remove(top)
 
 
 @pytest.mark.parametrize("name", [b"caf\xe9", b"\rCapEff:ffffff"])

@@ -11,8 +11,15 @@ import pytest
 from enforcer.model.deadlines import margin_s
 from enforcer.model.guarantee import CutReadiness, FencingTiers, GuaranteeOffer, choose_guarantee, clock_may_stop
 from enforcer.model.lease import Guarantee, Holder
-from enforcer.node import files
-from enforcer.node.files import Promise, RevokerHeartbeat, read_deadline, read_heartbeat, read_promises, revoker_problem
+from enforcer.node import run_files
+from enforcer.node.run_files import (
+    Promise,
+    RevokerHeartbeat,
+    read_deadline,
+    read_heartbeat,
+    read_promises,
+    revoker_problem,
+)
 from enforcer.settings.lost import HypervisorPauses, LostSettings
 from enforcer.stores.etcd.session import EtcdSession, SessionFacts
 from enforcer.util.clock import boot_ns
@@ -69,30 +76,30 @@ def test_the_deadline_leaves_time_for_what_was_promised() -> None:
 
 def test_the_files_are_read_as_they_were_written(tmp_path: Path) -> None:
     assert read_deadline(tmp_path) is None and read_promises(tmp_path) == () and read_heartbeat(tmp_path) is None
-    files.write_deadline(tmp_path, 7, cut_s=1.5, watchdog_s=2.0)
+    run_files.write_deadline(tmp_path, 7, cut_s=1.5, watchdog_s=2.0)
     told = read_deadline(tmp_path)
     assert told is not None and (told.stop_ns, told.cut_s, told.watchdog_s) == (7, 1.5, 2.0)
     promise = Promise("8:1", "sda1", ("wwn-0x5/p1",), ("sda", "sdb"))
-    files.write_promises(tmp_path, (promise,))
+    run_files.write_promises(tmp_path, (promise,))
     assert read_promises(tmp_path) == (promise,)
     beat = RevokerHeartbeat(boot_ns(), 5, ("sda",), 9, "inflight")
-    files.write_heartbeat(tmp_path, beat)
+    run_files.write_heartbeat(tmp_path, beat)
     assert read_heartbeat(tmp_path) == beat
 
 
-@pytest.mark.parametrize("name", [files.DEADLINE, files.PROMISED])
+@pytest.mark.parametrize("name", [run_files.DEADLINE, run_files.PROMISED])
 @pytest.mark.parametrize("content", ["", "{", "{}", '[{"dev": 1}]', "7"])
 def test_a_damaged_file_is_never_an_empty_one(tmp_path: Path, name: str, content: str) -> None:
     (tmp_path / name).write_text(content)
     with pytest.raises(ValueError):
-        (read_deadline if name == files.DEADLINE else read_promises)(tmp_path)
+        (read_deadline if name == run_files.DEADLINE else read_promises)(tmp_path)
 
 
 def test_a_revoker_counts_only_while_it_is_seen_at_work(tmp_path: Path) -> None:
     assert "not running" in revoker_problem(tmp_path)
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 5))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 5))
     assert revoker_problem(tmp_path) == ""
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - files.DEAD_NS - 1, 5))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - run_files.DEAD_NS - 1, 5))
     assert "no sign of life" in revoker_problem(tmp_path)
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 5, failed="sda: 2 requests in flight"))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 5, failed="sda: 2 requests in flight"))
     assert "sda" in revoker_problem(tmp_path)

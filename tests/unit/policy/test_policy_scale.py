@@ -13,7 +13,7 @@ from policy_samples import CALLER, device, intent
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Intent
-from enforcer.policy.checks.fits import KnownDisks, check_against_disks
+from enforcer.policy.checks.disk_check import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import lint
 from enforcer.policy.checks.loops import loop_refusal_mode
 from enforcer.policy.engine import FstypeHandling, PolicyVerdict, decide, decide_guard, kernel_fstypes

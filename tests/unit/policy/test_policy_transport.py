@@ -11,7 +11,7 @@ from policy_samples import LUN_A, LUN_B, device, intent
 
 from enforcer.model.disks.resource import TRANSPORTS, UseKind
 from enforcer.policy.checks.cases import CaseErrors, load_cases, run_case
-from enforcer.policy.checks.fits import KnownDisks, check_against_disks
+from enforcer.policy.checks.disk_check import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import lint
 from enforcer.policy.engine import FstypeHandling, PolicyFacts, PolicyVerdict, decide, decide_guard, kernel_fstypes
 from enforcer.policy.parse import PolicyErrors, parse

@@ -15,8 +15,8 @@ from lab_kernel import Kernel
 from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.linux.files import fs_shutdown
-from enforcer.node import files, removals
-from enforcer.node.files import Promise
+from enforcer.node import removals, run_files
+from enforcer.node.run_files import Promise
 from enforcer.revoker import cut, main
 from enforcer.revoker.cut import Revoker
 from enforcer.revoker.disks import Disk
@@ -50,13 +50,13 @@ class Machine:
 
     def promise(self, *names: str) -> None:
         told = tuple(Promise(f"8:{index}", name, (f"lun-{name}",), (name,)) for index, name in enumerate(names))
-        files.write_promises(self.root / "run", told)
+        run_files.write_promises(self.root / "run", told)
 
     def now_ns(self) -> int:
         return boot_ns() + self.ahead_ns
 
     def deadline(self, in_s: float, budget_s: float = LONG_S) -> None:
-        files.write_deadline(self.root / "run", self.now_ns() + int(in_s * 1e9), cut_s=budget_s, watchdog_s=0)
+        run_files.write_deadline(self.root / "run", self.now_ns() + int(in_s * 1e9), cut_s=budget_s, watchdog_s=0)
 
     def turns(self, seconds: float = 0.0) -> None:
         """One, and as many more as there are in so many seconds, which pass at once."""
@@ -66,9 +66,9 @@ class Machine:
             self.ahead_ns += int(self.revoker.pause_s() * 1e9) + 1
             self.revoker.tick()
 
-    def beat(self) -> files.RevokerHeartbeat:
+    def beat(self) -> run_files.RevokerHeartbeat:
         self.revoker._beat(now=True)
-        found = files.read_heartbeat(self.root / "run")
+        found = run_files.read_heartbeat(self.root / "run")
         assert found is not None
         return found
 
@@ -117,7 +117,7 @@ def test_a_promise_without_a_session_is_kept_at_once(machine: Machine, lost: str
     machine.disk("sda")
     machine.promise("sda")
     if lost == "lost":
-        files.write_deadline(machine.root / "run", 0, cut_s=LONG_S, watchdog_s=0)
+        run_files.write_deadline(machine.root / "run", 0, cut_s=LONG_S, watchdog_s=0)
     machine.turns()
     assert machine.state("sda") == "deleted" and not machine.resets
 
@@ -136,7 +136,7 @@ def test_what_is_still_in_flight_at_the_end_of_the_budget_resets_the_machine(
     assert machine.state("sda") == "deleted"
     assert len(machine.resets) == 1 and "sda" in machine.resets[0]
     assert machine.beat().failed and not machine.beat().cut
-    assert "could not cut" in files.revoker_problem(machine.root / "run"), "and nothing more is promised"
+    assert "could not cut" in run_files.revoker_problem(machine.root / "run"), "and nothing more is promised"
 
 
 def test_a_disk_that_hangs_does_not_keep_the_time_keeper(
@@ -183,7 +183,7 @@ def test_it_gives_signs_of_life_while_filesystems_hang(
 
     def hang(*_: object) -> list[tuple[str, str]]:
         def several() -> bool:
-            beat = files.read_heartbeat(machine.root / "run")
+            beat = run_files.read_heartbeat(machine.root / "run")
             beats.update((beat.beat_ns,) if beat else ())
             return len(beats) > 2
 
@@ -314,12 +314,12 @@ def test_a_damaged_plan_ends_the_signs_of_life_and_not_the_promise(machine: Mach
     machine.promise("sda")
     machine.deadline(LONG_S)
     machine.turns()
-    (machine.root / "run" / files.PROMISED).write_text("{")
+    (machine.root / "run" / run_files.PROMISED).write_text("{")
     before = machine.beat().beat_ns
     for _ in range(3):
         with pytest.raises(ValueError):
             machine.turns(1)
-    found = files.read_heartbeat(machine.root / "run")
+    found = run_files.read_heartbeat(machine.root / "run")
     assert found is not None and found.beat_ns == before
     assert machine.revoker.due_ns is not None, "what was told last holds"
 

@@ -12,9 +12,9 @@ import pytest
 from lab_groups import alive, make_group, start_stubborn
 from test_revoker import Machine, machine, soon_over
 
-from enforcer.node import groups
-from enforcer.node.files import read_heartbeat
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node import cgroups as groups
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
+from enforcer.node.run_files import read_heartbeat
 
 __all__ = ["machine", "soon_over"]
 

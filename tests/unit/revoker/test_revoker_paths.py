@@ -12,7 +12,7 @@ import pytest
 from lab_waiting import LONG_S
 from test_revoker import Machine, machine, soon_over
 
-from enforcer.node import files, removals
+from enforcer.node import removals, run_files
 from enforcer.node.removals import Kind
 from enforcer.revoker import cut, maps
 
@@ -129,7 +129,7 @@ def test_another_lun_that_gets_the_name_is_left_alone_until_it_is_promised(machi
     machine.turns(2)
     assert (machine.state("sda"), machine.kernel.controllers()) == ("running", ["nvme0"])
     assert machine.kernel.tables["mpath-other"][0] == "multipath"
-    files.write_promises(machine.root / "run", (files.Promise("8:0", "sda", ("other",), ("sda",)),))
+    run_files.write_promises(machine.root / "run", (run_files.Promise("8:0", "sda", ("other",), ("sda",)),))
     machine.turns(2)
     assert (machine.state("sda"), machine.resets) == ("deleted", [])
 

@@ -27,12 +27,12 @@ from enforcer.daemon.config.cluster_memory import ClusterMemory
 from enforcer.health import own
 from enforcer.install import cluster_change, units
 from enforcer.keeper.in_force import KeeperStatePublisher
-from enforcer.keeper.watchdog_hold import UseProbe
+from enforcer.keeper.watchdog_control import UseProbe
 from enforcer.kernel.abi import GuardFlag, GuardState, GuardTableEntry
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.node.files import write_deadline
 from enforcer.node.identity import write_session
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
+from enforcer.node.run_files import write_deadline
 from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings, SettingsErrors, membership
 from enforcer.settings.sections import StoreIdentity

@@ -6,9 +6,9 @@ from __future__ import annotations
 from hypothesis import HealthCheck, settings
 from veto_disks import Image
 
-from enforcer.storage.marks.local import LocalNames
-from enforcer.storage.marks.look import read_all_marks
+from enforcer.storage.marks.local_names import LocalNames
 from enforcer.storage.marks.marks import Mark
+from enforcer.storage.marks.reader import read_all_marks
 
 MIB = 1 << 20
 HERE = LocalNames(

@@ -13,7 +13,7 @@ from lab_umount import runs
 from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.prepare.run import PreparationRun
 from enforcer.daemon.prepare.runs import PreparationRuns
-from enforcer.daemon.prepare.work import commands_for
+from enforcer.daemon.prepare.step_commands import commands_for
 from enforcer.policy.steps import PrepareStep, StepKind
 
 

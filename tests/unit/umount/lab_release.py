@@ -9,7 +9,7 @@ from pathlib import Path
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.disks.volumes import volume_name
 from enforcer.storage import mounts
-from enforcer.umount import release
+from enforcer.umount import release_planner
 from enforcer.umount.node_stacks import DaemonSnapshot, NodeStacks
 from enforcer.umount.plan import shown
 from enforcer.umount.planner import MountSnapshot
@@ -95,6 +95,6 @@ class Node(Machine):
     def plan(self, name):
         """Return the commands and the reasons for a filesystem on this device."""
         self.mount(name, "/srv")
-        planned = release.plan([self.dev(name)], (), self.look([self.dev(name)]), 1.0)
+        planned = release_planner.plan([self.dev(name)], (), self.look([self.dev(name)]), 1.0)
         self.mounted.pop()
         return [shown(step.command) for step in planned.steps], [*planned.keeps]

@@ -13,9 +13,9 @@ from lab_release import A, B, Node
 from enforcer.boot.fstab import layers
 from enforcer.cli.commands import umount, uses
 from enforcer.cli.main import main
-from enforcer.cli.release import LocalReleaseSite
+from enforcer.cli.release_site import LocalReleaseSite
 from enforcer.frontend.control_client import ControlClient
-from enforcer.umount import carry_out, places, planner, releasing, stacks_below
+from enforcer.umount import executor, planner, release_executor, stacks_below, target_mounts
 from enforcer.umount.plan import UmountPlan, UmountStep
 from enforcer.umount.users.subject import UseSubject
 from enforcer.util.errors import NotListening
@@ -66,12 +66,12 @@ def node(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(ControlClient, "ask", lambda _, *question: made.ask(*question))
     monkeypatch.setattr(umount, "_scene", made.scene)
     monkeypatch.setattr(uses, "resolve_subject", lambda *_: UseSubject(frozenset()))
-    monkeypatch.setattr(places, "find", lambda *_: (made.mounted[0],))
+    monkeypatch.setattr(target_mounts, "find", lambda *_: (made.mounted[0],))
     monkeypatch.setattr(planner, "make", lambda *_: UmountPlan("/srv", (UmountStep(("umount", "/srv"), 1.0),)))
     monkeypatch.setattr(planner, "still_alive", lambda *_: ())
     monkeypatch.setattr(stacks_below, "DiskAccess", lambda **_: made.disks)
-    monkeypatch.setattr(releasing, "_GRACE_S", 0)
-    for module in (carry_out, stacks_below):
+    monkeypatch.setattr(release_executor, "_GRACE_S", 0)
+    for module in (executor, stacks_below):
         monkeypatch.setattr(module, "run_command", made.run)
     return made
 

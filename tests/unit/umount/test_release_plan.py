@@ -11,7 +11,7 @@ from lab_release import A, Node
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts
 from enforcer.storage.pools.zfs import ZfsConfig
-from enforcer.umount import node_stacks, release
+from enforcer.umount import node_stacks, release_planner
 from enforcer.umount.plan import ReleasePlan, UmountPlan, UmountStep, shown
 
 ARRAY = "mdadm --stop /dev/md0"
@@ -60,7 +60,7 @@ def test_a_use_that_only_the_kernel_counts_keeps_the_array_but_not_the_pool_besi
 
 def test_a_copy_of_the_mount_in_another_namespace_keeps_the_stack_after_the_umount(node):
     copy = node.array().mount("md0", "/srv").mounted.pop()
-    planned = release.plan([copy.dev], (), node.look(elsewhere=[copy]), 1.0)
+    planned = release_planner.plan([copy.dev], (), node.look(elsewhere=[copy]), 1.0)
     assert not planned.steps and planned.keeps[0].endswith("/dev/md0 is mounted at /srv in another mount namespace")
 
 
@@ -119,7 +119,7 @@ def test_a_stack_without_a_lease_here_an_outdated_one_and_the_systems_are_left_a
 
 
 def test_a_disk_as_the_target_stops_nothing_and_names_what_lies_on_it(node):
-    planned = release.plan([node.array().dev("sda")], (), node.look(), 1.0)
+    planned = release_planner.plan([node.array().dev("sda")], (), node.look(), 1.0)
     assert (planned.steps, planned.keeps) == ((), ("/dev/md0 lies on it",))
 
 
@@ -149,7 +149,7 @@ def test_a_stack_beside_pacemakers_stops_unless_its_agent_has_started_it_or_it_d
 def test_a_zfs_pool_is_exported_with_its_last_dataset_unless_it_is_pacemakers(node, monkeypatch):
     def plan():
         look = node.look([DevNum(0, 50)])
-        planned = release.plan((), [*look.zfs_pools(["tank"])], look, 1.0)
+        planned = release_planner.plan((), [*look.zfs_pools(["tank"])], look, 1.0)
         return [shown(step.command) for step in planned.steps], planned.keeps, planned.resources
 
     monkeypatch.setattr(node.disks.zfs, "configs", lambda: {b"tank": ZfsConfig(None, (b"/dev/sda",))})

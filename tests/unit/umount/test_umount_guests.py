@@ -14,10 +14,10 @@ from enforcer.storage.mounts import parse
 from enforcer.umount import guests, planner
 from enforcer.umount.plan import ClusterResource, Command, ResourceStop
 from enforcer.umount.users import managers
-from enforcer.umount.users.answer import UseReport
 from enforcer.umount.users.namespaces import MountNamespace
 from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.umount.users.subject import NamespaceMounts, UseSubject
+from enforcer.umount.users.use_report import UseReport
 
 ID, UUID = "ab" * 32, "0f0e0d0c-0b0a-4908-8706-050403020100"
 PAYLOAD, CONMON, MAIN = 10, 11, 12

@@ -12,7 +12,7 @@ import lab_systemd
 import pytest
 from lab_systemd import service
 
-from enforcer.umount import never
+from enforcer.umount import protected_units
 from enforcer.umount.units import USES, UnitStops, mount_unit
 
 SCENES = Path(__file__).parent / "lab_spreading.py"
@@ -99,7 +99,7 @@ def test_a_stop_that_would_reach_too_far_is_a_blocker(tmp_path: Path) -> None:
     cases = {
         ("t-db.service", other): f"{other} depends on t-db.service, but it could not be started again",
         ("t-wants.service",): f"{spare} stops when t-wants.service no longer needs it",
-        ("libvirt-guests.service",): f"libvirt-guests.service needs it mounted, but {never.TAKES_GUESTS}",
+        ("libvirt-guests.service",): f"libvirt-guests.service needs it mounted, but {protected_units.TAKES_GUESTS}",
         ("t-tells.service", "xendomains.service"): "xendomains.service depends on t-tells.service, but other virtual",
         ("t-keeps.service",): f"t-keeps.service would start {db} again",
         ("t-next.service",): "t-next.service uses it, but its end would start t-db.service",
@@ -161,16 +161,16 @@ def test_a_user_gets_the_same_answers_through_the_bus_daemon(tmp_path: Path) -> 
     ],
 )
 def test_a_host_of_guests_is_never_stopped(name: str) -> None:
-    assert never.protection_reason(f"{name}.service") == never.TAKES_GUESTS
+    assert protected_units.protection_reason(f"{name}.service") == protected_units.TAKES_GUESTS
 
 
 @pytest.mark.parametrize("name", ["postgresql@15-main", "docker-registry", "xenon", "container-web"])
 def test_a_service_with_a_similar_name_may_be_stopped(name: str) -> None:
-    assert not never.protection_reason(f"{name}.service")
+    assert not protected_units.protection_reason(f"{name}.service")
 
 
 def test_a_mount_unit_is_recognised_by_its_escaped_name() -> None:
     units = {"db.service": {"LoadState": "loaded", "ActiveState": "active", "RequiredBy": r"srv-a\x2db.mount"}}
-    stops = UnitStops(units, never.protection_reason, (), {mount_unit(b"/srv/a-b")})
+    stops = UnitStops(units, protected_units.protection_reason, (), {mount_unit(b"/srv/a-b")})
     stops.add_all({"db.service": USES})
     assert stops.blockers == [r"srv-a\x2db.mount depends on db.service, but it could not be started again"]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.boot.hold import listing
+from enforcer.boot.hold import hold_list
 from enforcer.install import layout
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
@@ -56,7 +56,7 @@ poweroff -f
 """
 FILES = {
     **{path: file.text for path, file in layout.shipped(Path("/usr")).items() if re.search("hold$|image$", path)},
-    f"/{listing.LIST}": "",
+    f"/{hold_list.LIST}": "",
     "/etc/mdadm/mdadm.conf": "".join(f"ARRAY /dev/md/{name} UUID={uuid}\n" for name, uuid in UUIDS.items()),
     "/etc/initramfs-tools/modules": "virtio_pci\nvirtio_scsi\nsd_mod\n",
 }

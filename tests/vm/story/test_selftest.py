@@ -14,7 +14,7 @@ from tools.lab.machines.vm import Node
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
 import errno
-from enforcer.kernel.selftest.ways import WAYS, Subject, Way
+from enforcer.kernel.selftest.access_methods import WAYS, Subject, Way
 from enforcer.model.disks.resource import DevNum
 
 go = next(way.go for way in WAYS if way.name == "md array member")

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.install import layout
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from tools.lab import debian, pace, process
 from tools.lab.cluster import grants
 from tools.lab.debian import Debian

@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from enforcer.model.places import CONTROL_SOCKET
+from enforcer.model.default_paths import CONTROL_SOCKET
 from enforcer.settings import StoreSettings
 from enforcer.stores.sanlock.area import RecordArea
 from tools.lab import debian, process

@@ -33,7 +33,7 @@ MUTANTS = (
     Mutant(
         "early-read-trusted",
         "A btrfs does not begin on a member that has fallen behind while its mount waited.",
-        "enforcer/daemon/requests/early_reads.py",
+        "enforcer/daemon/requests/btrfs_early_reads.py",
         "return late[chosen].generation == newest",
         "return True",
         f"{_EARLY}::test_a_waiting_mount_goes_on_only_if_the_member_that_it_chose_is_still_the_newest",

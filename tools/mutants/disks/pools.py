@@ -44,7 +44,7 @@ MUTANTS = (
     Mutant(
         "released-during-a-reopen",
         "No lease goes while the guard would let ZFS open its disk again.",
-        "enforcer/daemon/leases/release/releases.py",
+        "enforcer/daemon/leases/release/releaser.py",
         " or any(map(self._uses.zfs_may_reopen, devices))",
         "",
         f"{_POOLS}::test_no_lease_goes_while_the_guard_would_let_zfs_reopen_its_disk",

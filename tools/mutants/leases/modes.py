@@ -46,7 +46,7 @@ MUTANTS = (
     Mutant(
         "stale-reader-writes",
         "A reader whose lease was lost unnoticed never becomes a writer.",
-        "enforcer/daemon/leases/grant/taking.py",
+        "enforcer/daemon/leases/grant/acquirer.py",
         "if terms.reader_token and outcome.fresh:",
         "if False:",
         "tests/unit/daemon/usage/test_readers.py::test_a_reader_that_has_lost_its_lease_never_becomes_a_writer",

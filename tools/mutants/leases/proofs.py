@@ -21,7 +21,7 @@ MUTANTS = (
     Mutant(
         "count-misses-the-disk",
         "A count reaches the store only after the disk, so a failed write strands no reboot.",
-        "enforcer/keeper/counting.py",
+        "enforcer/keeper/boot_counter.py",
         "        return not message\n",
         "        return True\n",
         f"{COPIES}::test_a_failed_count_delays_no_renewal_and_strands_nothing",

@@ -15,7 +15,7 @@ from enforcer.model.disks.disk_facts import claims_in
 from enforcer.model.disks.resource import DevNum
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.judges import messages
-from tools.simulation.judges.beliefs import Beliefs
+from tools.simulation.judges.lease_checks import Beliefs
 from tools.simulation.judges.promises import Promises
 from tools.simulation.judges.stops import Stops
 from tools.simulation.machine.block import Device, File

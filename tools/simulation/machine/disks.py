@@ -16,7 +16,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage import caches, read_only
 from enforcer.storage.commands.sending import SgIo
 from enforcer.storage.disk_access import OpenDisk
-from enforcer.storage.marks.look import HEAD_BYTES
+from enforcer.storage.marks.reader import HEAD_BYTES
 from enforcer.storage.usage.scan import Usage, WritingProcess
 from tools.rig import disks
 from tools.rig.array import TRANSITIONING, ScsiPath

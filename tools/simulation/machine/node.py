@@ -20,7 +20,7 @@ from enforcer.daemon.base.loop import DaemonLoop
 from enforcer.daemon.service import Service
 from enforcer.daemon.wiring.core import StartOptions
 from enforcer.keeper.duties import Keeper
-from enforcer.linux.files import room
+from enforcer.linux.files import disk_space
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.node import single_instance
 from tools.rig.uevents import Uevents
@@ -214,10 +214,10 @@ class Boot:
         try:
             self._daemon() if program == "daemon" else self._keeper()
         except OSError as error:
-            if not (room.find_space_error(error) and Path(error.filename).is_relative_to(self.host.root / "run")):
+            if not (disk_space.find_space_error(error) and Path(error.filename).is_relative_to(self.host.root / "run")):
                 raise
             self.node.conditions.note(f"kill-{program}")
-            self.kill(program, room.RETRY_S)
+            self.kill(program, disk_space.RETRY_S)
 
     def _keeper(self) -> None:
         single_instance.lock("enforcer-keeper", self.host.root / "run/keeper.lock")

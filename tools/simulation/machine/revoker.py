@@ -11,7 +11,7 @@ import contextlib
 from pathlib import Path
 
 from enforcer.linux.files.late_writes import LateWrites
-from enforcer.node import files, removals
+from enforcer.node import removals, run_files
 from enforcer.node.removals import Kind, Removal
 from enforcer.util.clock import boot_ns
 from tools.simulation.judges.judges import Judges
@@ -44,11 +44,11 @@ class Revoker:
         while True:
             self._obey_daemon()
             self._beat()
-            promises = files.read_promises(self._run_dir)
+            promises = run_files.read_promises(self._run_dir)
             if not promises:
                 sleep(_LOOK_S)
                 continue
-            deadline = files.read_deadline(self._run_dir) or files.KeeperDeadline(0, 0, 0, 0)
+            deadline = run_files.read_deadline(self._run_dir) or run_files.KeeperDeadline(0, 0, 0, 0)
             left_s = (deadline.stop_ns - boot_ns()) / 1e9
             if left_s <= 0 and (uncut := self._uncut(promises)):
                 self._judges.not_renewed(self._kernel, "cuts its disks")
@@ -59,7 +59,7 @@ class Revoker:
             else:
                 sleep(min(left_s, _LOOK_S) if left_s > 0 else _LOOK_S)
 
-    def _uncut(self, promises: tuple[files.Promise, ...]) -> list[Device]:
+    def _uncut(self, promises: tuple[run_files.Promise, ...]) -> list[Device]:
         """List the promised devices. One of another LUN may have got a promised name."""
         ways = {(name, each.partition("/")[0]) for x in promises for name in x.lowest for each in x.resources}
         named = (x for x in self._block.devices.values() if not x.cut and any(x.name == name for name, _ in ways))
@@ -112,5 +112,7 @@ class Revoker:
         cut = tuple(sorted({device.name for device in devices if device.cut}))
         if cut != self._told:
             with contextlib.suppress(OSError):
-                files.write_heartbeat(self._run_dir, files.RevokerHeartbeat(boot_ns() + 10**15, 0, cut, removes=True))
+                run_files.write_heartbeat(
+                    self._run_dir, run_files.RevokerHeartbeat(boot_ns() + 10**15, 0, cut, removes=True)
+                )
                 self._told = cut

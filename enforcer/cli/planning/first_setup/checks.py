@@ -14,7 +14,7 @@ from enforcer.cli.planning import boot_check
 from enforcer.cli.planning.first_setup import double_uses, pacemaker
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.cli.planning.first_setup.policy_file import guarding_if_shared, is_exempt
-from enforcer.cli.planning.first_setup.stop import SetupBlocker
+from enforcer.cli.planning.first_setup.setup_blocker import SetupBlocker
 from enforcer.cli.planning.sharing import has_rule
 from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.cli.planning.written_by_all import MultiWriterDisk

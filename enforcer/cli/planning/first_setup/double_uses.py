@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from enforcer.cli.planning import boot_check
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
-from enforcer.cli.planning.first_setup.stop import SetupBlocker
+from enforcer.cli.planning.first_setup.setup_blocker import SetupBlocker
 from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.linux.distribution import read_text_or_empty
 from enforcer.model.disks.resource import Device, DevNum, Mode

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.cli.planning import cib, failover_time, objections, programs, survey
-from enforcer.cli.planning.first_setup.stop import SetupBlocker
+from enforcer.cli.planning.first_setup.setup_blocker import SetupBlocker
 from enforcer.cli.planning.sharing import LunSharing
 from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.policy.rules import Policy

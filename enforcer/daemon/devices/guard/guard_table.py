@@ -11,7 +11,7 @@ import errno
 from collections.abc import Callable, Collection, Mapping
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState, covers_extents, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, covers_extents, most_specific
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.pool_members import PoolMembers

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.classifier import Classifier
-from enforcer.daemon.devices.guard.grips import GuardLease, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, most_specific
 from enforcer.daemon.devices.guard.guard_table import GuardTable
 from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.daemon.devices.pool_members import PoolMember

@@ -26,7 +26,7 @@ import re
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.model.disks.disk_content import is_content_name
 from enforcer.model.disks.disk_facts import MAX_MODEL_CHARS, DiskFacts, PublishedFacts
 from enforcer.model.disks.resource import GIVE_A_NAME, Device, ResourceId

@@ -14,7 +14,7 @@ from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.disks.volumes import is_volume, volume_name
 from enforcer.storage.usage.running_stacks import map_name
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 
 
 class StackNames:

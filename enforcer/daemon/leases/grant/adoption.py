@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.leases.grant.usable import make_usable
 from enforcer.daemon.leases.ledger import LeaseLedger

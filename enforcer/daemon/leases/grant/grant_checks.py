@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.daemon.leases.grant.lease_need import LeaseNeed
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import Device, Mode, ResourceId
 from enforcer.model.lease import Denied, HeldLease

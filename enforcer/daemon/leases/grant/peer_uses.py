@@ -20,7 +20,7 @@ from dataclasses import replace
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.devices.guard.grips import GuardLeaseState
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState
 from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.disk_content import has_claim_of_boot
@@ -37,10 +37,10 @@ from enforcer.model.lease import (
     Liveness,
     NodeRecord,
 )
-from enforcer.model.moves import VIEW_VALID_S, remedy_to_follow
 from enforcer.model.request_clock import during
 from enforcer.model.reservations.roster import Boot, RosterRole, boot_of
 from enforcer.model.steps import STORE
+from enforcer.model.store_moves import VIEW_VALID_S, remedy_to_follow
 from enforcer.model.versions import UPGRADE_FIRST
 from enforcer.storage.identity.names import is_node_only
 from enforcer.stores.claims import fence_command

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from enforcer.daemon.checks.grant_reads import GrantReads
 from enforcer.daemon.checks.mark_exemptions import ORDINARY_CALLER, MarkCaller
-from enforcer.daemon.devices.guard.grips import most_specific
+from enforcer.daemon.devices.guard.guard_leases import most_specific
 from enforcer.daemon.devices.guard.lease_entries import LeaseEntries
 from enforcer.daemon.leases.holdings import Holdings
 from enforcer.daemon.usage.counts import UseCounts

@@ -48,7 +48,7 @@ def _key(lease: Lease) -> str:
 class KeptLeases:
     """The reasons for which unused leases are kept.
 
-    ``releases.py`` finds those of this node. Other nodes publish theirs.
+    ``releaser.py`` finds those of this node. Other nodes publish theirs.
     """
 
     def __init__(self, held: Holdings) -> None:

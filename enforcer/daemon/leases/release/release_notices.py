@@ -19,7 +19,7 @@ import zlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from enforcer.daemon.base.portions import in_batches
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.leases.lease_client import LeaseClient

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 from pathlib import Path
 
-from enforcer.daemon.leases.grant.taking import PERMIT_NS
+from enforcer.daemon.leases.grant.acquirer import PERMIT_NS
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.daemon.usage.idle_check import GoneDisks
 from enforcer.model.intent import Effect, Source, Verdict

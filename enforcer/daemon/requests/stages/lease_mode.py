@@ -26,7 +26,7 @@ from enforcer.model.disks.resource import Mode, UseKind
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.request_clock import step
 from enforcer.policy import modes
-from enforcer.storage.commands.not_now import retry_until_ready
+from enforcer.storage.commands.transient_errors import retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.filesystems import clusterfs
 from enforcer.storage.filesystems.mountdata import parse_options

@@ -11,10 +11,10 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.requests.askers import caller_facts_of
+from enforcer.daemon.requests.caller_facts import caller_facts_of
 from enforcer.daemon.requests.purpose import Purpose, purpose_of
 from enforcer.daemon.requests.request import GO_ON, Request, RetryableRefusal
-from enforcer.daemon.requests.stages.consent import ManagerStage, agents_wait_s
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage, agents_wait_s
 from enforcer.daemon.requests.stages.read_only import read_only_command
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disks.pools import is_pool, pools_in

@@ -14,8 +14,8 @@ from functools import partial
 
 from enforcer.daemon.checks.caches import CACHES_WAIT
 from enforcer.daemon.devices.catalogue import Catalogue
+from enforcer.daemon.leases.grant.acquirer import PERMIT_NS
 from enforcer.daemon.leases.grant.sharing import STALE_READER, UMOUNT_FIRST, LeaseTerms
-from enforcer.daemon.leases.grant.taking import PERMIT_NS
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests.request import GO_ON, Request, Stage
 from enforcer.daemon.usage.replica_flags import ReplicaFlags

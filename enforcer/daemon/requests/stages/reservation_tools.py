@@ -27,7 +27,7 @@ from enforcer.model.lease import Holder
 from enforcer.model.request_clock import own_timeouts, step
 from enforcer.model.steps import STORE
 from enforcer.policy.lun_masks import lun_names
-from enforcer.storage.commands.not_now import retry_until_ready
+from enforcer.storage.commands.transient_errors import retry_until_ready
 from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.guests import qemu
 from enforcer.storage.reservations import commands, keys

@@ -17,9 +17,9 @@ from dataclasses import replace
 from enforcer.cluster.view import StorageTool
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.requests.request import GO_ON, Request
-from enforcer.daemon.requests.stages.agreement import POLL_S, last_try_ns
-from enforcer.daemon.requests.stages.consent import ManagerStage
-from enforcer.daemon.requests.tools import tool_of
+from enforcer.daemon.requests.stages.agreement_stage import POLL_S, last_try_ns
+from enforcer.daemon.requests.stages.manager_stage import ManagerStage
+from enforcer.daemon.requests.storage_tools import tool_of
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.intent import Source, Verdict
 from enforcer.storage.guests import qemu

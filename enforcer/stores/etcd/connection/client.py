@@ -14,7 +14,7 @@ Five rules follow from how etcd fails:
   over. A request that is sent only once is waited for while its member runs and keeps its leader.
 - A request whose answer was lost may have been carried out. ``retry=False`` sends at most once, so that a
   caller who writes can look before it writes again.
-- A member may be unable to serve anybody (``stores/etcd/connection/members.py``). The next one is asked at once, and if
+- A member may be unable to serve anybody (``member_errors.py``). The next one is asked at once, and if
   none is left, the caller is told at once.
 - A cluster without a quorum refuses connections here, hangs there, and never says in its answers to reads what is
   wrong. So the last part of a budget is kept to ask every member whether it knows a leader: whoever is refused a
@@ -41,8 +41,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from enforcer.model.disks.side_by_side import first_answer
-from enforcer.stores.etcd.connection.members import ONLY_GRPC, MemberProblem, member_problem
+from enforcer.model.disks.concurrent_calls import first_answer
+from enforcer.stores.etcd.connection.member_errors import ONLY_GRPC, MemberProblem, member_problem
 from enforcer.stores.etcd.connection.tries import HedgedTries
 from enforcer.stores.http.http1 import Endpoint, HttpConnection, SpeaksHttp2
 from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, StoreFull, StoreUnavailable

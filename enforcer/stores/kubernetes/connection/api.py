@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
-from enforcer.model.disks.side_by_side import first_answer
+from enforcer.model.disks.concurrent_calls import first_answer
 from enforcer.model.request_clock import wait_s
 from enforcer.settings import StoreSettings
 from enforcer.stores.http.http1 import Endpoint, HttpConnection

@@ -20,7 +20,7 @@ from enforcer.model.deadlines import SECOND_NS, margin_s
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import GateState
 from enforcer.stores.kubernetes.connection.api import KubernetesApi
-from enforcer.stores.kubernetes.nodes.stances import DEPARTED, SILENT, state_in
+from enforcer.stores.kubernetes.nodes.guard_modes import DEPARTED, SILENT, state_in
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
 from enforcer.stores.kubernetes.sessions import SessionTracker, node_path
 from enforcer.util.clock import boot_ns

@@ -22,8 +22,8 @@ from enforcer.model.node_state import GateState, GuardLevel
 from enforcer.stores.kubernetes.connection.api import GROUP, Json, KubernetesApi
 from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
 from enforcer.stores.kubernetes.nodes import ring
-from enforcer.stores.kubernetes.nodes.stances import state_in
-from enforcer.stores.kubernetes.nodes.standing import StoreReadiness
+from enforcer.stores.kubernetes.nodes.guard_modes import state_in
+from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness
 from enforcer.stores.kubernetes.own_record import SEES, OwnRecord
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
 from enforcer.stores.kubernetes.sessions import SessionTracker, node_path

@@ -27,11 +27,19 @@ from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.disk_content import contents_in, needs_comparison
 from enforcer.model.disks.disk_facts import claims_in
 from enforcer.model.lease import Holder
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 from enforcer.stores.kubernetes.connection.api import Json
-from enforcer.stores.kubernetes.nodes import ring, stances
+from enforcer.stores.kubernetes.nodes import guard_modes, ring
 from enforcer.stores.kubernetes.nodes.absences import AbsenceEstimator
-from enforcer.stores.kubernetes.nodes.stances import DEPARTED, DETACHED, SILENT, UNKNOWN, LunGuardMode, Sharer, luns_of
+from enforcer.stores.kubernetes.nodes.guard_modes import (
+    DEPARTED,
+    DETACHED,
+    SILENT,
+    UNKNOWN,
+    LunGuardMode,
+    Sharer,
+    luns_of,
+)
 from enforcer.stores.kubernetes.objects import label
 from enforcer.stores.kubernetes.own_record import SEES, TAKES, TELLS, OwnRecord
 from enforcer.stores.kubernetes.records import NodeDisk, write_use
@@ -108,7 +116,7 @@ class NeighbourTracker:
             self._note_losses(me, choice, found)
             written = None
             if (unannounced := choice.news(me) - self._announced) or self._sought:
-                written = await self._own.change(lambda _: stances.encode_fields(me, choice.nodes, choice.misses))
+                written = await self._own.change(lambda _: guard_modes.encode_fields(me, choice.nodes, choice.misses))
                 luns = luns_of(unannounced)
                 found |= await self._list(luns, written.stored.version)
                 choice = await self._choose(me, found)
@@ -125,7 +133,7 @@ class NeighbourTracker:
             return {}
         before = Sharer.read(now)
         after = Sharer.read(NodeDisk.read(replace(now.stored, spec=now.stored.spec | self._published), now))
-        return self._published | stances.encode_fields(after, before.knows, before.misses)
+        return self._published | guard_modes.encode_fields(after, before.knows, before.misses)
 
     async def _read_known(self) -> _SharersByNode:
         notifiers = await self._own.list_records(TELLS, self._me.node, since=0, lenient=True)
@@ -259,7 +267,7 @@ class NeighbourTracker:
         unaware = {node for node, each in found.items() if each.considers_unshared(mine.sees)}
         tells = {*unaware, *self._notify_until, *(node for use in mine.uses for node in use.holders)} - {self._me.node}
         await self._own.change(
-            lambda _: stances.encode_fields(me, choice.nodes, choice.misses) | {"tells": sorted(tells)}
+            lambda _: guard_modes.encode_fields(me, choice.nodes, choice.misses) | {"tells": sorted(tells)}
         )
         kept = {*choice.nodes.values(), *choice.misses, *self._other_notifiers.values(), *unaware}
         kept |= {node for node, each in found.items() if each.record.uses and each.record.sees & mine.sees}

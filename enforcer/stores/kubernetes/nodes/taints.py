@@ -31,7 +31,7 @@ from enforcer.model.node_state import GuardLevel, LunGuard
 from enforcer.stores.kubernetes.connection.api import KubernetesApi
 from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
 from enforcer.stores.kubernetes.nodes import ring
-from enforcer.stores.kubernetes.nodes.stances import state_in
+from enforcer.stores.kubernetes.nodes.guard_modes import state_in
 from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
 from enforcer.stores.kubernetes.sessions import SessionTracker, has_taint_changed, node_path

@@ -23,10 +23,10 @@ from lab_states import entries
 from enforcer.daemon.health import report as health_report
 from enforcer.model.lease import Denied, Holder, Liveness
 from enforcer.model.node_state import GateState, GuardLevel
-from enforcer.stores.etcd import record_copy
+from enforcer.stores.etcd import record_cache
 from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, get_written, put
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
-from enforcer.stores.etcd.record_copy import RecordCache
+from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout, write_node, write_seen
 from enforcer.stores.interface import StoreReader
 from enforcer.util.errors import StoreUnavailable
@@ -207,8 +207,8 @@ def test_the_copy_always_is_what_a_whole_read_gives(
     etcd_cluster: Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Whatever is written, deleted and compacted meanwhile, and whoever else reads the same copy or gives up."""
-    monkeypatch.setattr(record_copy, "FIRST_PAGE", 3)
-    monkeypatch.setattr(record_copy, "REREAD_FRACTION", 0.3)
+    monkeypatch.setattr(record_cache, "FIRST_PAGE", 3)
+    monkeypatch.setattr(record_cache, "REREAD_FRACTION", 0.3)
     chance = random.Random(seed)
 
     async def scenario(c: Cluster) -> None:

@@ -18,7 +18,7 @@ from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.stores.claims import NodeLiveness, judge
-from enforcer.stores.etcd import cleans
+from enforcer.stores.etcd import clean_releases
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
 from enforcer.stores.etcd.records import KeyLayout, read_lease, write_lease, write_value
@@ -83,11 +83,11 @@ async def give(node: Node, lease: Lease, *, clean: bool = False) -> None:
         await node.store.release(frozenset({lease.resource}), lease.token)
 
 
-async def everything(etcd: Etcd, layout: KeyLayout) -> tuple[list[Lease], cleans.LunCleanReleases]:
+async def everything(etcd: Etcd, layout: KeyLayout) -> tuple[list[Lease], clean_releases.LunCleanReleases]:
     leases, records, turn = (
-        await etcd.read([get_prefix(layout.subtree(LUN)), *cleans.read_ops(layout, [LUN])], budget_s=60)
+        await etcd.read([get_prefix(layout.subtree(LUN)), *clean_releases.read_ops(layout, [LUN])], budget_s=60)
     ).ranges
-    return [read_lease(layout, pair).lease for pair in leases], cleans.parse_records(LUN, records, turn)
+    return [read_lease(layout, pair).lease for pair in leases], clean_releases.parse_records(LUN, records, turn)
 
 
 async def compact(etcd: Etcd) -> None:
@@ -131,7 +131,7 @@ def test_each_answer_is_the_one_that_a_read_of_all_gives(members: Members, seed:
                 assert not ruling.blocking, step
                 assert [(x.resource, x.mode) for x in answer.leases] == list(ruling.wanted.items()), step
                 if answer.token != ruling.held_token:
-                    before, _ = cleans.consume_records(layout, [released], ruling.claims.values())
+                    before, _ = clean_releases.consume_records(layout, [released], ruling.claims.values())
                     assert list(answer.clean_before) == before, step
                     touched = ruling.claims.values()
                     left = [

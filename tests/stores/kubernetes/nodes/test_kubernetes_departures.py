@@ -22,7 +22,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.findings import Severity
 from enforcer.model.lease import UNREPORTED
 from enforcer.model.node_state import FindingSummary, GateState, GuardLevel, LunGuard, NodeState
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 from enforcer.stores.kubernetes import rebuild
 from enforcer.stores.kubernetes.nodes import ring
 from enforcer.stores.kubernetes.nodes.departures import NodeRetirer

@@ -22,7 +22,7 @@ from enforcer.install import layout, package
 from enforcer.install import unlabel as at_boot
 from enforcer.policy import parse
 from enforcer.policy.rules import Policy, as_audit_only
-from enforcer.stores.kubernetes import mark
+from enforcer.stores.kubernetes import renewal_mark
 from enforcer.stores.kubernetes.nodes import node_label
 from enforcer.stores.kubernetes.nodes.node_label import LABEL
 from enforcer.util.errors import StoreUnavailable
@@ -168,7 +168,7 @@ def test_after_a_boot_without_a_gate_it_goes_once_the_server_answers(kubernetes,
 def test_settings_that_cannot_be_read_leave_the_command(tmp_path):
     defaults = settings.Settings(paths=settings.PathSettings(state_dir=str(tmp_path)))
     assert unlabel(defaults) == ""
-    (tmp_path / mark.FILE).touch()
+    (tmp_path / renewal_mark.FILE).touch()
     assert unlabel(defaults).endswith(f" {LABEL}-")
     at_boot.unlabel_with_retries(replace(defaults, paths=replace(defaults.paths, bpffs=str(tmp_path))))
 

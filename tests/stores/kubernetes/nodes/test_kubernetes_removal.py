@@ -18,7 +18,7 @@ from enforcer import settings
 from enforcer.chart.installer import ChartHost
 from enforcer.install import layout, package
 from enforcer.install.node import InstallRoot
-from enforcer.stores.kubernetes import mark
+from enforcer.stores.kubernetes import renewal_mark
 from tools.lab import pace
 from tools.lab.kubernetes.node import Node
 
@@ -43,7 +43,7 @@ def node(kubernetes, tmp_path_factory, monkeypatch):
 
 
 def marks(node):
-    return sorted(path.parent.name for path in node.place.glob(f"*/{mark.FILE}"))
+    return sorted(path.parent.name for path in node.place.glob(f"*/{renewal_mark.FILE}"))
 
 
 def drain(node):
@@ -65,7 +65,7 @@ def test_the_marks_go_only_after_the_keeper_and_then_the_node_joins_an_empty_sto
     package.remove()
     assert "enforcer-keeper still runs" in capsys.readouterr().err
     node.stop("keeper")
-    copies = {path: path.read_bytes() for path in node.place.glob(f"*/{mark.FILE}")}
+    copies = {path: path.read_bytes() for path in node.place.glob(f"*/{renewal_mark.FILE}")}
     for way, remove in WAYS.items():
         for path, content in copies.items():
             path.write_bytes(content)
@@ -86,5 +86,5 @@ def test_a_detach_keeps_them_and_so_does_a_removal_that_leaves_a_lease_behind(ku
     package.remove()
     assert marks(node) == ["run", "state"]
     said = next(line for line in capsys.readouterr().err.splitlines() if "it may still hold leases" in line)
-    assert {*map(Path, shlex.split(said.partition("rm -f ")[2]))} == {*node.place.glob(f"*/{mark.FILE}")}
+    assert {*map(Path, shlex.split(said.partition("rm -f ")[2]))} == {*node.place.glob(f"*/{renewal_mark.FILE}")}
     assert "went back in time" in joins_an_empty_store(kubernetes, node)

@@ -13,7 +13,7 @@ import pytest
 
 from enforcer.audit.read.decoding import decoder, lazy_decoder
 from enforcer.audit.read.plain_lines import as_json, plain_record
-from enforcer.audit.read.sieve import RecordHead
+from enforcer.audit.read.record_checker import RecordHead
 from enforcer.audit.read.view import AuditRecord, DeviceView, HolderView
 from enforcer.model.intent import Caller
 from enforcer.util.escape import to_json

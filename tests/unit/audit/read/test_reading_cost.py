@@ -15,9 +15,9 @@ from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.log_file import LogFile, files
 from enforcer.audit.read.following import follow
+from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.parts import LogPart
 from enforcer.audit.read.reader import ALL, last
-from enforcer.audit.read.reading import LogReader
 from enforcer.audit.read.since import find_starts
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import build

@@ -18,8 +18,8 @@ from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.log_file import files
 from enforcer.audit.read.reader import ALL, last
+from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.read.wanted import RecordFilter
 from enforcer.audit.record import build
 from enforcer.audit.writer import AuditLog
 from enforcer.util.escape import to_json

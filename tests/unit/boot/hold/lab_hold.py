@@ -19,8 +19,8 @@ from lab_daemon import SETTINGS, Lab
 from lab_day import ROOT, enforcer
 
 from enforcer import settings
-from enforcer.boot.hold import listing, switch, system_stacks
-from enforcer.boot.hold.listing import LIST, SCRIPT, dashed
+from enforcer.boot.hold import hold_list, switch, system_stacks
+from enforcer.boot.hold.hold_list import LIST, SCRIPT, dashed
 from enforcer.boot.hold.rebuilding import ImageRebuilder
 from enforcer.cli import arguments, main
 from enforcer.cli.planning import this_node
@@ -308,7 +308,7 @@ class Node(Host):
         return " ".join(f"{each['message']}; {each['remedy']}" for each in self.ask("hold")["findings"])
 
     def listing(self):
-        return listing.parse((self.root / LIST).read_text())
+        return hold_list.parse((self.root / LIST).read_text())
 
     def build(self, files=None, into=None):
         """Build the initramfs. As by the real hooks, it gets the hold if that is on and the system is known."""

@@ -9,7 +9,7 @@ from lab_day import fits
 from lab_hold import IMAGE, SYSTEM, rule, wwn
 
 from enforcer.boot.hold import switch
-from enforcer.boot.hold.listing import LIST, SCRIPT
+from enforcer.boot.hold.hold_list import LIST, SCRIPT
 
 
 def with_stacks(node):

@@ -7,7 +7,7 @@ import pytest
 from lab_hold import ARRAY, CACHED, DRACUT, IMAGE, POOL, SAN, STARTERS, SYSTEM, THIN, rule
 
 from enforcer.boot.hold.exposure import ExposureCheck
-from enforcer.boot.hold.listing import COMMAND, LIST, SCRIPT
+from enforcer.boot.hold.hold_list import COMMAND, LIST, SCRIPT
 from enforcer.boot.hold.system_stacks import IN_IMAGE
 from tools.rig.labels import Volume, lvm_id
 

@@ -15,16 +15,16 @@ from lab_hold import SAN, rule, wwn
 from enforcer.boot.fstab import note, tables
 from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, BootNote
 from enforcer.boot.hold import switch, udev
-from enforcer.boot.hold.listing import dashed
+from enforcer.boot.hold.hold_list import dashed
 from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, ManagedResource
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon import assembly
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.boot_hold import services
-from enforcer.daemon.health.watch import CibWatch
+from enforcer.daemon.health.cib_disks import CibWatch
 from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.settings import StoreKind, ViewKind
-from enforcer.umount.users import answer, mount_users
+from enforcer.umount.users import mount_users, use_report
 from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.labels import lvm_id
@@ -397,7 +397,7 @@ def test_a_line_is_needed_if_systemd_orders_it_before_an_early_target():
 
 
 def test_the_scan_finds_the_service_of_a_real_process(monkeypatch):
-    monkeypatch.setattr(answer, "owner", lambda *_: Owner(OwnerKind.UNIT, "db.service"))
+    monkeypatch.setattr(use_report, "owner", lambda *_: Owner(OwnerKind.UNIT, "db.service"))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd="/proc") as process:
         monkeypatch.setattr(mount_users, "pids_of", lambda _: (process.pid,))
         owners = mount_users.owners_by_target({"/proc", "/sys"}, Path("/proc"))

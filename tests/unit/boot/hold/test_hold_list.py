@@ -10,7 +10,7 @@ from lab_hold import ARRAY, SAN, SECTORS, THIN, rule, wwn
 
 from enforcer.boot.fstab import layers
 from enforcer.boot.hold import switch
-from enforcer.boot.hold.listing import LIST, SCRIPT, dashed
+from enforcer.boot.hold.hold_list import LIST, SCRIPT, dashed
 from enforcer.settings import StoreKind
 from tools.rig.labels import Volume, lvm_id
 

@@ -20,9 +20,9 @@ from hypothesis import strategies as st
 from lab_hold import ARRAY, THIN
 
 from enforcer.boot.fstab import layers
-from enforcer.boot.hold import initramfs, listing, md_settings, members, plan
+from enforcer.boot.hold import hold_list, initramfs, md_settings, members, plan
+from enforcer.boot.hold.hold_list import DeviceKeys, HoldList, HoldVerdict
 from enforcer.boot.hold.initramfs import BadImage
-from enforcer.boot.hold.listing import DeviceKeys, HoldList, HoldVerdict
 from enforcer.model.disks.resource import Device, DevNum
 from tools.rig import labels
 from tools.rig.disks import Disks
@@ -60,7 +60,7 @@ def test_python_and_a_shell_read_from_a_list_the_words_that_were_written(written
     show = "".join(f'printf "%s\\0" "${name}"\n' for name in asdict(written))
     said = subprocess.run(["sh"], input=os.fsencode(written.text() + show), capture_output=True, check=True)
     assert [tuple(each.split()) for each in os.fsdecode(said.stdout).split("\0")[:-1]] == [*asdict(written).values()]
-    assert listing.parse(written.text()) == written and not said.stderr
+    assert hold_list.parse(written.text()) == written and not said.stderr
 
 
 @seed(1)
@@ -68,7 +68,7 @@ def test_python_and_a_shell_read_from_a_list_the_words_that_were_written(written
 @example("rules='later:* hold:['\nlater=1")
 @given(mixed("rules=", "\n", "hold:", "other:", *"'\"\\*[] a", most=12))
 def test_any_text_is_a_list_that_can_judge(text):
-    assert listing.parse(text).verdict(DeviceKeys("a/0/fc", "a")) in HoldVerdict
+    assert hold_list.parse(text).verdict(DeviceKeys("a/0/fc", "a")) in HoldVerdict
 
 
 @seed(1)

@@ -15,7 +15,7 @@ from lab_day import fits
 from lab_hold import DRACUT, IMAGE, STARTERS, SYSTEM, rule
 
 from enforcer.boot.hold import images, initramfs, rebuilding, switch, system_stacks
-from enforcer.boot.hold.listing import LIST
+from enforcer.boot.hold.hold_list import LIST
 from enforcer.boot.hold.rebuilding import ImageRebuilder
 from enforcer.install import layout, package, safe_boot
 

@@ -9,7 +9,7 @@ import pytest
 from lab_hold import ARRAY
 
 from enforcer.boot.hold import udev
-from enforcer.boot.hold.listing import LIST, DeviceKeys, HoldList, pattern
+from enforcer.boot.hold.hold_list import LIST, DeviceKeys, HoldList, pattern
 from tools.rig.labels import lvm_id
 
 ALL = HoldList(("hold:naa.*",))

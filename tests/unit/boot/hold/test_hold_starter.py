@@ -12,7 +12,7 @@ from lab_hold import ARRAY, CACHED, Host
 from enforcer.boot import layer_commands, stack
 from enforcer.boot.fstab import tables
 from enforcer.boot.fstab.layers import BCACHE, CRYPT, MD, VOLUME, HeldLayer
-from enforcer.boot.hold.listing import LIST
+from enforcer.boot.hold.hold_list import LIST
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError
 

@@ -17,7 +17,7 @@ from enforcer.boot.fstab import homes
 from enforcer.boot.fstab.homes import HomeNote
 from enforcer.boot.fstab.layers import MD, VOLUME, HeldLayer
 from enforcer.boot.generator import generator
-from enforcer.boot.hold.listing import LIST
+from enforcer.boot.hold.hold_list import LIST
 from enforcer.boot.layer_commands import TRIES, LayerCommands
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, NotRunning

@@ -7,7 +7,7 @@ import pytest
 from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA
 
-from enforcer.boot.hold.listing import dashed
+from enforcer.boot.hold.hold_list import dashed
 from enforcer.daemon.fencing.blockers import BlockerHandler
 from enforcer.daemon.leases.release import release_notices
 from enforcer.model.disks.disk_facts import USE

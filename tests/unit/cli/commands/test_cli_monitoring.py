@@ -14,8 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from enforcer.cli.arguments import parser
 from enforcer.cli.viewer.fetch import fetch
-from enforcer.cli.viewer.now import TopSnapshot
 from enforcer.cli.viewer.top_screen import TopScreen
+from enforcer.cli.viewer.top_snapshot import TopSnapshot
 from enforcer.frontend.control_client import ControlClient
 
 

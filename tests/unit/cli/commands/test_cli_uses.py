@@ -10,13 +10,13 @@ from lab_machine import A, three_luns
 
 from enforcer.cli.commands import uses
 from enforcer.model.disks.resource import DevNum
-from enforcer.umount.users.answer import MountPoint, OwnerUse, UseReport
 from enforcer.umount.users.kernel_uses import KernelUse, KernelUseKind
 from enforcer.umount.users.managers import ConfiguredNeed, ManagerKind
 from enforcer.umount.users.namespaces import read_all
 from enforcer.umount.users.owners import Owner, OwnerKind
 from enforcer.umount.users.processes import ProcessUse
 from enforcer.umount.users.subject import NamespaceMounts, UseSubject
+from enforcer.umount.users.use_report import MountPoint, OwnerUse, UseReport
 from enforcer.util.errors import EnforcerError
 from tools.rig.machine import Machine
 

@@ -17,7 +17,7 @@ from enforcer.cli import arguments
 from enforcer.cli.planning import programs
 from enforcer.cli.planning.first_setup.other_nodes import PeerRecords
 from enforcer.cli.planning.objections import objections
-from enforcer.cli.setup import etcd_checks, protection
+from enforcer.cli.setup import etcd_checks, protection_plan
 from enforcer.frontend.output import Output
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
@@ -63,7 +63,7 @@ class Fresh(Node):
     def plan(self, *words, is_first=True):
         others = PeerRecords("node-1", self.peers, self.leases)
         options = PARSER.parse_args(["setup", *words])
-        return protection.plan(options, self.root, self.settings, others, is_first=is_first)
+        return protection_plan.plan(options, self.root, self.settings, others, is_first=is_first)
 
     def exempt(self, *words):
         policy = self.plan(*words).policy
@@ -222,15 +222,15 @@ def test_a_policy_of_the_role_gets_no_further_file(node):
 def test_it_does_not_say_that_it_enforces_while_a_rule_only_records(node):
     node.policy(rule("san", "audit", "wwn-*"))
     policy = node.plan().policy
-    assert "only records on the disks of san" in protection.last_lines(policy, node.settings, {})[0]
-    assert not protection.as_json(policy, node.settings, {})["enforces"]
+    assert "only records on the disks of san" in protection_plan.last_lines(policy, node.settings, {})[0]
+    assert not protection_plan.as_json(policy, node.settings, {})["enforces"]
 
 
 @pytest.mark.parametrize(("mode", "said"), [("enforce", "It enforces"), ("audit", "It is unprotected")])
 def test_it_does_not_say_that_it_enforces_while_the_daemon_only_records(node, mode, said):
     told = node.plan().policy, node.settings, {"mode": mode}
-    assert protection.last_lines(*told)[0].startswith(said)
-    assert protection.as_json(*told)["enforces"] == (mode == "enforce")
+    assert protection_plan.last_lines(*told)[0].startswith(said)
+    assert protection_plan.as_json(*told)["enforces"] == (mode == "enforce")
 
 
 def test_a_trial_adds_only_its_defaults_to_rules_that_only_record(node):
@@ -273,7 +273,7 @@ def test_a_lun_with_a_partition_of_sbd_may_not_be_reserved(node):
 def test_it_chooses_the_settings_for_pacemaker_that_the_file_lacks(node, program, text, keys):
     node.process(7, program, 1)
     node.write("enforcer.toml", text)
-    chosen = protection.settings_beside_pacemaker(node.root, node.root / "enforcer.toml", has_session=True)
+    chosen = protection_plan.settings_beside_pacemaker(node.root, node.root / "enforcer.toml", has_session=True)
     assert {key for _, key in chosen} == keys
 
 
@@ -289,7 +289,9 @@ def test_no_cluster_of_the_vendors_guides_stops_it(beside, cluster, name, store,
 
 
 def test_a_fencing_that_frees_no_lease_stops_it_unless_there_is_another_takeover(beside, cluster):
-    assert "when Pacemaker has switched it off" in protection.last_lines(beside.plan().policy, beside.settings, {})[1]
+    assert (
+        "when Pacemaker has switched it off" in protection_plan.last_lines(beside.plan().policy, beside.settings, {})[1]
+    )
     cluster.cib = cib(POWER.replace("ipmilan", "scsi"), FS)
     assert f"would free no lease of {THERE}: fence_scsi may leave a node on" in beside.stop()
     beside.change("lost", reservation=("*",))
@@ -418,9 +420,9 @@ def test_it_offers_to_stop_an_array_that_is_idle_and_at_rest(node, monkeypatch):
     plan = node.plan()
     assert plan.commands == [("mdadm", "--stop", "/dev/md0")]
     monkeypatch.setattr(sys, "stdin", Terminal("yes\nno\n"))
-    protection.offer_to_stop(plan, Output(io.StringIO()))
+    protection_plan.offer_to_stop(plan, Output(io.StringIO()))
     with pytest.raises(EnforcerError, match="add --yes, or run: mdadm --stop"):
-        protection.offer_to_stop(plan, Output(io.StringIO()))
+        protection_plan.offer_to_stop(plan, Output(io.StringIO()))
     node.process(1, "systemd", 1, "md0")
     assert "md0 is mounted at /md0 here" in node.stop()
 

@@ -20,7 +20,7 @@ from enforcer.cluster.pacemaker import rehearsal
 from enforcer.cluster.pacemaker.corosync import Votes
 from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode, ResourceInstance
 from enforcer.cluster.view import FencingEvent, Opinion, OpinionKind
-from enforcer.daemon.requests.stages import agreement
+from enforcer.daemon.requests.stages import agreement_stage
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S
 from enforcer.model.disks.resource import ResourceId
 from enforcer.settings import StoreKind, ViewKind
@@ -434,7 +434,7 @@ def test_on_sanlock_a_failover_needs_a_reservation_and_a_short_io_timeout(node, 
 
 
 def test_the_check_knows_how_long_a_start_waits():
-    assert failover_time.LAST_TRY_S == agreement.LAST_TRY_S
+    assert failover_time.LAST_TRY_S == agreement_stage.LAST_TRY_S
 
 
 def test_a_standby_that_cannot_determine_the_members_of_an_array_warns_of_its_refused_failover(node, cluster):

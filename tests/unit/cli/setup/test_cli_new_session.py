@@ -11,9 +11,9 @@ import pytest
 
 from enforcer.cli import main
 from enforcer.cli.setup import new_session
-from enforcer.node.files import write_deadline
 from enforcer.node.identity import write_session
 from enforcer.node.keeper_state import KeeperState, write_state
+from enforcer.node.run_files import write_deadline
 from enforcer.node.session import SessionFacts
 
 

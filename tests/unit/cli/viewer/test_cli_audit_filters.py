@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 import pytest
 from lab_day import BOTH, DB, ONE, WEB, answer, enforcer, later, log_of, records
 
-from enforcer.cli.viewer.page import format_time
-from enforcer.cli.when import parse_time_option
+from enforcer.cli.time_options import parse_time_option
+from enforcer.cli.viewer.page_model import format_time
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 

@@ -13,9 +13,9 @@ from lab_day import BOTH, DB, ONE, WEB, answer, enforcer, later, log_of, records
 
 from enforcer.audit.history.scan import to_seconds
 from enforcer.audit.read.view import AuditRecord
-from enforcer.cli.viewer.now import TopSnapshot
 from enforcer.cli.viewer.ticks import ticks
 from enforcer.cli.viewer.top_screen import TopScreen
+from enforcer.cli.viewer.top_snapshot import TopSnapshot
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 HOUR = 3600

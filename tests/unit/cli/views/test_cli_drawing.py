@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.viewer.columns import default_columns
 from enforcer.cli.viewer.table import AuditTable
-from enforcer.cli.views import render, words
+from enforcer.cli.views import record_text, render
 from enforcer.frontend.output import Output
 from enforcer.util.escape import to_json
 
@@ -90,7 +90,7 @@ def test_no_renderer_lets_a_hostile_name_through(name: str) -> None:
     }  # grouped by meaning  # fmt: skip
     things = [
         table(rows, 100),
-        *(thing for row in rows for thing in render.explanation(words.explain(row), row.effect)),
+        *(thing for row in rows for thing in render.explanation(record_text.explain(row), row.effect)),
         *render.who_tables(who),
         *render.status_grid(status),
         render.plain_table(("a",), [(name,)], {}),

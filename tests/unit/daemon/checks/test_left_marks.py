@@ -18,9 +18,9 @@ from lab_view import View
 
 from enforcer.cluster.view import Opinion, OpinionKind
 from enforcer.daemon.checks.mark_exemptions import ORDINARY_CALLER, MarkCaller
-from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.eviction_checks import check_before_eviction
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
-from enforcer.daemon.requests import askers, callers
+from enforcer.daemon.requests import caller_facts, callers
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.disk_facts import ANY_LUN
 from enforcer.model.disks.resource import DevNum, ResourceId
@@ -387,8 +387,8 @@ def test_only_an_open_by_the_hosts_own_program_counts_as_qemu(site, court, monke
     running = Path("/proc/self/exe").resolve()
     program = Path("/bin/sh").resolve() if lacks == "the file" else running
     if lacks != "the name":
-        monkeypatch.setattr(askers, "is_qemu", lambda name: name == program.name)
-    monkeypatch.setattr(askers, "_TRUSTED_DIRS", () if lacks == "the place" else (str(program.parent),))
+        monkeypatch.setattr(caller_facts, "is_qemu", lambda name: name == program.name)
+    monkeypatch.setattr(caller_facts, "_TRUSTED_DIRS", () if lacks == "the place" else (str(program.parent),))
     describe = callers.read_caller
     monkeypatch.setattr(callers, "read_caller", lambda *a, **k: replace(describe(*a, **k), exe=str(program)))
     site.store.seen = ()

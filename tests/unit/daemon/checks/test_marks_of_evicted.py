@@ -10,7 +10,7 @@ from lab_marks import PV, mmp
 from lab_node import OTHER, SECOND, B
 from lab_reserving import story
 
-from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.eviction_checks import check_before_eviction
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.model.lease import Denied, HeldLease, LeaseStatus, Liveness
 from enforcer.model.reservations.roster import RosterMember, RosterRole, boot_of

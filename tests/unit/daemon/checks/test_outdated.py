@@ -14,7 +14,7 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.outdated_remedies import describe
 from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.health import own
 from enforcer.kernel.abi import GuardFlag, GuardState

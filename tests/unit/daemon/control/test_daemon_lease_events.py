@@ -15,9 +15,9 @@ from lab_node import ME, SECOND, B, Node, run, turn
 from lab_waiting import LONG_S
 
 from enforcer.daemon.control.events import EventPublisher
-from enforcer.daemon.fencing.node_news import NodeEvents
+from enforcer.daemon.fencing.node_events import NodeEvents
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.lease_news import LeaseEvents
+from enforcer.daemon.leases.lease_events import LeaseEvents
 from enforcer.daemon.named_leases.leases import NamedLeaseRequest, NamedLeases
 from enforcer.daemon.named_leases.owner_process import reopen_owner
 from enforcer.kernel.tables import start_ticks

@@ -15,7 +15,7 @@ from lab_reserving import story
 from lab_waiting import LONG_S
 
 from enforcer.daemon.checks import marks
-from enforcer.daemon.leases.grant.foresight import check_before_eviction
+from enforcer.daemon.leases.grant.eviction_checks import check_before_eviction
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.model import request_clock
 from enforcer.model.clean_release import CleanRelease

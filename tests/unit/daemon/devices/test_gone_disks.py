@@ -30,7 +30,7 @@ from lab_waiting import LONG_S
 
 from enforcer.daemon.devices.known import widened
 from enforcer.daemon.devices.pool_members import PoolMember
-from enforcer.daemon.leases.release import releases
+from enforcer.daemon.leases.release import releaser
 from enforcer.daemon.usage import idle_check
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.kernel.abi import GuardFlag, GuardState, LedgerEntry
@@ -47,7 +47,7 @@ from tools.rig.machine import lv_uuid
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
-    monkeypatch.setattr(releases, "RESCAN_USES_NS", 0)
+    monkeypatch.setattr(releaser, "RESCAN_USES_NS", 0)
     made = Host(tmp_path / "root", Store(), ME)
     made.disk("sda")
     made.start()
@@ -74,7 +74,7 @@ def test_the_lease_goes_when_the_disk_is_deleted_and_its_requests_have_ended(hos
 
 
 def test_the_daemons_own_loop_releases_it(host, monkeypatch):
-    monkeypatch.setattr(releases, "CHECK_ALL_S", 0.01)
+    monkeypatch.setattr(releaser, "CHECK_ALL_S", 0.01)
 
     async def scenario():
         await in_use(host, bare)
@@ -355,7 +355,7 @@ def test_an_outage_under_many_leases_costs_no_more_for_each(host, monkeypatch):
 
 def test_the_loop_rests_after_a_try_that_took_long(host, monkeypatch):
     for name, value in (("ALL_S", 0.01), ("_REST", math.inf), ("_LONGEST_REST_S", 10 * LONG_S)):
-        monkeypatch.setattr(releases, name, value)
+        monkeypatch.setattr(releaser, name, value)
 
     async def scenario():
         await in_use(host, multipath)

@@ -13,7 +13,7 @@ from lab_node import Node, disk
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState, covers, most_specific
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, covers, most_specific
 from enforcer.daemon.devices.guard.guarded_swap import FILE
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.kernel import abi

@@ -17,7 +17,7 @@ from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 from enforcer.cluster.view import ResolvedDevice
 from enforcer.daemon import assembly
 from enforcer.daemon.devices.known import KnownDevice
-from enforcer.daemon.health.without_rule import DisksWithoutRule
+from enforcer.daemon.health.unguarded_disks import DisksWithoutRule
 from enforcer.daemon.wiring import pacemaker as wiring
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyFacts, decide_guard

@@ -13,7 +13,7 @@ from lab_court import outdated_watch_of
 from lab_node import OTHER, PART, SECOND, A, B, Node, run
 from lab_waiting import until
 
-from enforcer.daemon.judging.reactions import KernelEventHandler
+from enforcer.daemon.judging.kernel_events import KernelEventHandler
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum, UseKind

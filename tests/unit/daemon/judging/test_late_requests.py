@@ -9,13 +9,13 @@ from lab_gone_stacks import bare, in_use, restart
 from lab_node import ME, Store, run
 from lab_waiting import LONG_S
 
-from enforcer.daemon.leases.release import releases
+from enforcer.daemon.leases.release import releaser
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
-    monkeypatch.setattr(releases, "RESCAN_USES_NS", 0)
+    monkeypatch.setattr(releaser, "RESCAN_USES_NS", 0)
     made = Host(tmp_path / "root", Store(), ME)
     made.disk("sda")
     made.start()

@@ -16,7 +16,7 @@ from lab_waiting import HANG_S, pass_s
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.judging import pending as module
-from enforcer.daemon.judging.answer_in_time import DeadlineJudge
+from enforcer.daemon.judging.deadline_judge import DeadlineJudge
 from enforcer.daemon.judging.pending import PendingRequests
 from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.daemon.requests import callers

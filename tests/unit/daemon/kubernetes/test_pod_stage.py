@@ -11,12 +11,12 @@ from lab_node import ME, SAN, SECOND, B, run
 
 from enforcer.audit import record
 from enforcer.audit.read.view import AuditRecord
-from enforcer.cli.views import words
+from enforcer.cli.views import record_text
 from enforcer.daemon.kubernetes.pod_notes import PodNotes
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.requests.judge import NO_PODS
-from enforcer.daemon.usage import lent_flags
-from enforcer.daemon.usage.lent_flags import TemporaryReadOnlyFlags
+from enforcer.daemon.usage import temporary_flags
+from enforcer.daemon.usage.temporary_flags import TemporaryReadOnlyFlags
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import Mode
 from enforcer.model.intent import Effect
@@ -40,7 +40,7 @@ class Kubelet:
         monkeypatch.setattr(
             kubelet_mounts, "_device_number", lambda _root, name: SECOND if name == b"/dev/sdb" else None
         )
-        monkeypatch.setattr(lent_flags, "boot_ns", node.now)
+        monkeypatch.setattr(temporary_flags, "boot_ns", node.now)
         self._ro.write_text("0\n")
         self.mounts()
         self.flags = self.new_flags()
@@ -98,7 +98,7 @@ def test_lease_and_record_name_pod_and_claim(court, node, kubelet, told_by):
     assert node.store.facts[-1].items() >= {"pod": "shop/db", "claim": "shop/data"}.items()
     written = record.build(record.Origin("node-1", "boot"), intent, verdict)
     assert (written["pod"], written["claim"]) == ("shop/db", "shop/data")
-    assert ("pod", "shop/db, with the claim shop/data") in words.explain(AuditRecord.from_json(written)).rows
+    assert ("pod", "shop/db, with the claim shop/data") in record_text.explain(AuditRecord.from_json(written)).rows
 
 
 def test_an_unguarded_disk_costs_no_question(court, kubelet):

@@ -15,12 +15,12 @@ from lab_volumes import X, Y, resource, volume
 
 from enforcer.cluster.view import NoCluster, Opinion, OpinionKind, UseQuery
 from enforcer.daemon.leases import conflicts
-from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting import descriptions
 from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.storage.usage.scan import Usage
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 from enforcer.util.errors import StoreUnavailable
 
 MOUNTED = Usage(mounted_at=["/srv"])
@@ -179,7 +179,7 @@ def test_a_stack_is_reported_once_by_the_name_of_its_top(turn: Turn) -> None:
     assert {use.resource for use in turn.wall.mine} == {resource("x"), resource("y")}
     (note,) = (said for kind, said in turn.notices if kind == "conflict")
     assert note == "IN USE ON TWO NODES: wwn-b: vg/y is mounted at /srv here, and leased to node-2"
-    assert len(report.describe_conflicts(turn.wall.mine)) == 1
+    assert len(descriptions.describe_conflicts(turn.wall.mine)) == 1
 
 
 def test_the_holder_learns_of_it_and_raises_the_alarm_too(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:

@@ -16,7 +16,7 @@ from lab_daemon import Lab
 
 from enforcer.daemon.assembly import assemble
 from enforcer.settings import StoreKind, StoreSettings
-from enforcer.storage.unwatched_disk import RULE, update_rule
+from enforcer.storage.lease_disk_rule import RULE, update_rule
 
 LINK = "disk/by-id/wwn-0x6001405aaaa0000000000000000000001"
 

@@ -15,20 +15,20 @@ import pytest
 from lab_node import A1, A2, BOTH, DISK, ME, PART, PART2, SECOND, A, B, Node, disk, make_node, multipath, run
 from lab_waiting import pass_s, until
 
-from enforcer.daemon.devices.guard.grips import GuardLeaseState
+from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.ledger import PromiseNotWrittenError
 from enforcer.daemon.leases.promises import Promises
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId
 from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.lifecycle import LeaseState, Phase
-from enforcer.node import files
-from enforcer.node.files import RevokerHeartbeat, read_promises, read_resets
+from enforcer.node import run_files
 from enforcer.node.identity import write_session
+from enforcer.node.run_files import RevokerHeartbeat, read_promises, read_resets
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.clock import boot_ns
 from tools.rig.leases import lab_promises
@@ -46,7 +46,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 def promises(node: Node, tmp_path: Path) -> Promises:
     """Of a node whose keeper leaves time for a cut, and whose revoker is at work."""
     write_session(tmp_path, SessionFacts(1, 1, 20), tiers=FencingTiers(cut_s=3.0))
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1))
     return lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs)
 
 
@@ -93,7 +93,7 @@ def test_the_disks_below_are_listed_whatever_lies_on_them(node: Node, promises: 
 def test_devices_that_come_and_go_under_a_lease_are_listed_and_a_new_map_costs_one_promise(
     node: Node, promises: Promises, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    texts = Mock(wraps=files.promise_text)
+    texts = Mock(wraps=run_files.promise_text)
     monkeypatch.setattr("enforcer.daemon.leases.promises.promise_text", texts)
 
     async def a_round() -> dict[str, tuple[str, ...]]:
@@ -134,7 +134,7 @@ def test_what_may_be_in_use_under_the_promise_of_a_reset_is_listed_too(
     store.adopted = True
     again.publish(held(*both, closing=[A1]))
     assert read_resets(tmp_path) == (str(B),), "nothing uncounted is left of what is being given back"
-    files.write(tmp_path / files.PROMISED, [])
+    run_files.write(tmp_path / run_files.PROMISED, [])
     with pytest.raises(ValueError, match="is damaged"):
         read_resets(tmp_path)
 
@@ -151,7 +151,7 @@ def test_a_reset_that_could_not_be_listed_is_listed_once_it_can_be(node: Node, t
         running = asyncio.create_task(promises.run())
         await asyncio.sleep(0)
         pass_s(1)
-        await until((run_dir / files.PROMISED).exists)
+        await until((run_dir / run_files.PROMISED).exists)
         run_dir.rename(tmp_path / "away")
         with pytest.raises(OSError):
             promises.publish(mine, [A1])
@@ -174,7 +174,7 @@ def test_a_revoker_that_should_make_the_cut_and_stays_away_is_reported(
     for _ in range(2):
         promises._warn_if_no_revoker()
     assert not caplog.records
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - 2 * files.DEAD_NS, 1))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - 2 * run_files.DEAD_NS, 1))
     for _ in range(2):
         promises._warn_if_no_revoker()
     (record,) = caplog.records
@@ -270,7 +270,7 @@ def test_no_cut_is_promised_of_what_cannot_be_cut(
     wanted = B
     match what:
         case "no revoker":
-            (tmp_path / files.REVOKER).unlink()
+            (tmp_path / run_files.REVOKER).unlink()
         case "virtio":
             scsi(node.sysfs, "vda", "virtio")
             node.add(disk(DevNum(254, 0), "vda", B))
@@ -296,7 +296,7 @@ def test_swap_under_a_lease_is_cut_and_the_systems_own_is_not(node: Node, promis
 
 
 def test_a_map_is_promised_and_listed_with_its_paths(node: Node, promises: Promises, tmp_path: Path) -> None:
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=True))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=True))
     multipath(node)
     assert promises.guarantee(frozenset({B})) is Guarantee.CUT
     promises.publish(held(leased(B)))
@@ -321,7 +321,7 @@ def test_a_deleted_disk_that_is_still_open_costs_no_promise(node: Node, promises
 def test_a_namespace_is_promised_only_if_nobody_else_needs_its_controllers(
     node: Node, promises: Promises, tmp_path: Path, what: str, word: str
 ) -> None:
-    files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=what != "an older revoker"))
+    run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns(), 1, removes=what != "an older revoker"))
     subsystem, mine = node.sysfs / "sys/devices/subsys0", ResourceId("wwn-n1")
     (subsystem / "nvme0").mkdir(parents=True)
     if what != "pcie":
@@ -349,7 +349,7 @@ def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
     assert (promises.guarantee(lun), caplog.messages) == (Guarantee.NONE, [])
     write_session(tmp_path, SessionFacts(1, 1, 20), tiers=FencingTiers(cut_s=3.0))
     for silent_s in (3, 4, 5):
-        files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, 1))
+        run_files.write_heartbeat(tmp_path, RevokerHeartbeat(boot_ns() - silent_s * 10**9, 1))
         assert promises.guarantee(lun) is Guarantee.NONE
     (said,) = caplog.messages
     assert "promises no cut: enforcer-revoker (pid 1) has given no sign of life" in said
@@ -364,7 +364,7 @@ def used() -> set[ResourceId]:
 
 @pytest.fixture
 def arming(node: Node, tmp_path: Path, used: set[ResourceId]) -> Promises:
-    files.write_deadline(tmp_path, boot_ns() + 10**12, cut_s=3.0, watchdog_s=0.0)
+    run_files.write_deadline(tmp_path, boot_ns() + 10**12, cut_s=3.0, watchdog_s=0.0)
     return lab_promises(
         node.devices.catalogue, tmp_path, store=StoreHealth(adopted=True), root=node.sysfs, used=used.__contains__
     )
@@ -431,7 +431,7 @@ def test_a_lease_is_published_by_the_next_call_if_its_own_has_failed(node, tmp_p
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
 def test_damaged_promises_are_logged_at_the_start_and_not_overwritten(node, tmp_path, caplog, text) -> None:
-    (tmp_path / files.PROMISED).write_text(text)
+    (tmp_path / run_files.PROMISED).write_text(text)
     promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreHealth(), root=node.sysfs)
     assert "cannot read" in caplog.text
     with pytest.raises(ValueError):
@@ -462,12 +462,12 @@ def test_the_lease_of_a_pool_does_not_weaken_the_promise_of_its_members_in_use(n
 
 
 def test_a_disk_in_use_promises_nothing_if_it_would_be_cut_at_once(arming, tmp_path) -> None:
-    files.write_deadline(tmp_path, boot_ns(), cut_s=3.0, watchdog_s=0.0)
+    run_files.write_deadline(tmp_path, boot_ns(), cut_s=3.0, watchdog_s=0.0)
     assert (arming.arm([A1], Guarantee.CUT), told(tmp_path)) == (Guarantee.NONE, {})
 
 
 def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_notified(arming, tmp_path) -> None:
-    (tmp_path / files.PROMISED).mkdir()
+    (tmp_path / run_files.PROMISED).mkdir()
     assert [arming.arm([A1], Guarantee.CUT) for _ in range(2)] == [Guarantee.NONE] * 2
 
 

@@ -10,16 +10,16 @@ from lab_node import A1, ME, run
 from lab_waiting import pass_s, until
 
 from enforcer.daemon.leases.holdings import OwnLease
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.install import layout
 from enforcer.model.disks.resource import Mode
 from enforcer.model.guarantee import CutReadiness, FencingTiers
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.lifecycle import LeaseState, Phase
-from enforcer.node import files
+from enforcer.node import run_files
 from enforcer.node.guarantee_offer import current_offer, record_allowed
 from enforcer.node.identity import write_session
-from enforcer.node.named import NamedLeaseEntry, write_named
+from enforcer.node.named_lease_file import NamedLeaseEntry, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.settings import Settings
 from enforcer.settings.lost import HypervisorPauses, LostSettings
@@ -147,7 +147,7 @@ def test_another_run_directory_counts_too(machine, text):
 
 @pytest.mark.parametrize("cut_s", [0.0, 0.5])
 def test_a_sleep_that_cannot_be_noted_is_refused_only_where_a_promise_could_follow(machine, cut_s):
-    files.write_deadline(machine.run_dir, 1, cut_s=cut_s, watchdog_s=0.0)
+    run_files.write_deadline(machine.run_dir, 1, cut_s=cut_s, watchdog_s=0.0)
     (machine.run_dir / "sleeping").touch()
     assert machine.sleeps() == (not cut_s)
 

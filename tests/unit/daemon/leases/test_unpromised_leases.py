@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 from lab_node import A1, A2, ME, PART, PART2, SECOND, B, Node, run
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file

@@ -24,7 +24,7 @@ from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import Guarantee, NodeRecord
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.usage.scan import Usage, WritingProcess
-from enforcer.stores.board import DoubleUse, LocalConflictBoard
+from enforcer.stores.conflict_board import DoubleUse, LocalConflictBoard
 from enforcer.util.errors import EnforcerError
 
 

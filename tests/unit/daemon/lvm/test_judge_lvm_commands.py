@@ -11,11 +11,11 @@ import pytest
 from lab_court import entry, refuses
 from lab_node import ME, OTHER, SAN, SECOND, B, disk, run
 
-from enforcer.audit import record, tell
+from enforcer.audit import caller_terminal, record
 from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.views import group_table
 from enforcer.daemon.lvm import groups, old_maps, volume_changes, volume_uses
-from enforcer.daemon.requests import callers, volume_words
+from enforcer.daemon.requests import callers, volume_messages
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import CHANGE, METADATA, WISHES, child_resource
@@ -105,7 +105,7 @@ def test_a_command_runs_beside_a_use_only_if_it_leaves_that_volume_alone(lvm, li
 def test_a_refusal_names_the_volume_and_the_remedy_and_is_reported_once(lvm):
     lvm.store.hold(X_HERE, extents=((100, 8),))
     first = lvm.opens("vgremove -S vg_name=vg")
-    line = tell.format_refusal(
+    line = caller_terminal.format_refusal(
         AuditRecord.from_json(record.build(record.Origin(ME.node, ME.boot_id), lvm.intent, first))
     )
     assert line.startswith("enforcer: vg/x is in use") and "sdb" not in line
@@ -276,7 +276,7 @@ def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(l
 
 
 def test_no_message_advises_a_restore_without_its_file():
-    code = "".join(Path(each.__file__).read_text() for each in (volume_words, group_table, old_maps))
+    code = "".join(Path(each.__file__).read_text() for each in (volume_messages, group_table, old_maps))
     assert code.count("vgcfgrestore") == code.count("vgcfgrestore --file FILE {") == 3
 
 

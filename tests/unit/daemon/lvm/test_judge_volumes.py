@@ -13,7 +13,7 @@ from lab_node import DISK, ME, OTHER, SAN, SECOND, B, run, turn
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
-from enforcer.daemon.devices.guard.grips import GuardLease, GuardLeaseState
+from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState
 from enforcer.daemon.lvm import upkeep
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum, ResourceId

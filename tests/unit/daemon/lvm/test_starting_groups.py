@@ -17,7 +17,7 @@ from enforcer.cluster.view import Opinion, OpinionKind
 from enforcer.daemon.leases.release import release_notices
 from enforcer.daemon.lvm import groups, upkeep, volume_changes
 from enforcer.daemon.requests import callers, default_wait
-from enforcer.daemon.requests.stages import consent
+from enforcer.daemon.requests.stages import manager_stage
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import METADATA, WISHES, child_resource
 from enforcer.storage.guests import qemu
@@ -35,7 +35,7 @@ class Start(Shared):
         self.written["x"] = 100, 8
         self.store, self.caller, self.alive = self.node.store, PacemakerCaller("vg", "start", pid=AGENT), {AGENT}
         monkeypatch.setattr(groups.GroupReader, "read_group", lambda _, asked, *__, **___: self._seen(asked))
-        monkeypatch.setattr(consent, "identify_caller", lambda _tid: self.caller)
+        monkeypatch.setattr(manager_stage, "identify_caller", lambda _tid: self.caller)
         monkeypatch.setattr(callers, "runs_program", lambda _tid, program: program.endswith("/lvm"))
         monkeypatch.setattr(qemu, "command_line", lambda _pid: ["vgchange", "-y", "--systemid", "node-1", "vg"])
         monkeypatch.setattr(upkeep, "process_name", lambda pid: "LVM-activate" if pid in self.alive else None)

@@ -10,7 +10,7 @@ import pytest
 from lab_events import Mounting
 from lab_node import ME, A, B, Node, run
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.lease import NodeRecord
 

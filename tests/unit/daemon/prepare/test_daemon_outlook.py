@@ -12,7 +12,7 @@ import pytest
 from enforcer.cluster.view import NoCluster, Opinion, OpinionKind
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.known import KnownDevice
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.prepare.outlook import OutlookVerb
 from enforcer.daemon.prepare.preparation import MountPreparation
 from enforcer.model.disks.resource import Device, DevNum, ResourceId

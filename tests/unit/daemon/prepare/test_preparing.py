@@ -15,7 +15,7 @@ from lab_node import B, run
 from lab_preparing import SOURCE, VOLUME, Site, play
 from lab_waiting import in_vain, until, wait_for
 
-from enforcer.daemon.prepare import commands, memory, preparation, runs
+from enforcer.daemon.prepare import commands, preparation, runs, state_file
 from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import Request
@@ -322,7 +322,7 @@ def test_the_next_daemon_undoes_what_the_last_one_has_left(site: Site, monkeypat
             assert site.journal == ["first"]
             site.gone()
         await until(lambda: site.journal == ["first", "undo first"])
-        await until(lambda: '"prepared": []' in (site.where / memory.FILE).read_text())
+        await until(lambda: '"prepared": []' in (site.where / state_file.FILE).read_text())
 
     run(killed())
     run(next_one(mounted=True))

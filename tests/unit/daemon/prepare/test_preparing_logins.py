@@ -15,7 +15,7 @@ from enforcer.daemon.prepare.commands import CommandResult, CommandRunner
 from enforcer.daemon.prepare.run import PreparationRun
 from enforcer.daemon.prepare.runs import PreparationRuns
 from enforcer.daemon.prepare.sessions import Portal
-from enforcer.daemon.prepare.work import commands_for
+from enforcer.daemon.prepare.step_commands import commands_for
 from enforcer.policy.steps import PrepareStep, StepKind
 
 TARGET = "eui.02004567A425678D"

@@ -13,7 +13,7 @@ from lab_node import ME, OTHER, PART, SAN, SECOND, A, B, Node, Store, disk, run
 from lab_reconciling import Round
 from lab_waiting import HANG_S, in_vain
 
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.status.sections import store_section
 from enforcer.keeper import watchdog_feeding
 from enforcer.kernel.abi import GuardState

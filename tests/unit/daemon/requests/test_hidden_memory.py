@@ -18,7 +18,7 @@ from lab_node import A2, DISK, PART, SECOND, A, run
 from lab_pool_site import Site
 
 from enforcer.cli.doctor.node_checks import check_ptrace_scope
-from enforcer.daemon.judging.reactions import KernelEventHandler
+from enforcer.daemon.judging.kernel_events import KernelEventHandler
 from enforcer.daemon.pools import judge
 from enforcer.daemon.requests.stages import partition_stage
 from enforcer.kernel.abi import EventFlag, EventKind, GuardState, Op

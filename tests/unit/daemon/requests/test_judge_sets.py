@@ -13,7 +13,7 @@ from lab_court import BROKEN, LOCAL, ONLY_SWAP, TABLE, Court, entry, mount, refu
 from lab_node import A1, PART, SAN, SECOND, A, B, disk, run
 from lab_waiting import HANG_S, in_vain
 
-from enforcer.daemon.judging import answer_in_time
+from enforcer.daemon.judging import deadline_judge
 from enforcer.daemon.requests.request import Request
 from enforcer.daemon.requests.stages import resolver
 from enforcer.kernel import abi
@@ -186,7 +186,7 @@ def test_a_disk_whose_superblock_cannot_be_read_in_time_is_refused_and_keeps_few
 
     monkeypatch.setattr(resolver, "find_companions", hang)
     court.rules(SAN, deadline_s=3600.0)
-    monkeypatch.setattr(answer_in_time, "ANSWER_S", 3000.0)  # so the clock cannot jump over both limits at once
+    monkeypatch.setattr(deadline_judge, "ANSWER_S", 3000.0)  # so the clock cannot jump over both limits at once
 
     async def scenario() -> None:
         try:

@@ -15,7 +15,7 @@ from lab_node import OTHER, PART, SAN, SECOND, B, disk, run
 from lab_waiting import in_vain
 
 from enforcer.daemon.requests.request import AskEntry
-from enforcer.daemon.requests.stages import agreement as module
+from enforcer.daemon.requests.stages import agreement_stage as module
 from enforcer.daemon.requests.stages import self_test
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, GuardState, Op

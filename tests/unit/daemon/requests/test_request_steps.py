@@ -9,8 +9,8 @@ import pytest
 
 from enforcer.daemon.leases.lun_locks import LunLocks
 from enforcer.model import request_clock, steps
+from enforcer.model.disks.concurrent_calls import all_answers
 from enforcer.model.disks.resource import ResourceId, UseKind
-from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.stores.kubernetes.workloads.events import message
 

@@ -15,7 +15,7 @@ from lab_waiting import pass_until
 
 from enforcer.model import request_clock
 from enforcer.storage.commands import nvme
-from enforcer.storage.commands.not_now import StorageNotReady
+from enforcer.storage.commands.transient_errors import StorageNotReady
 from enforcer.storage.commands.write_protection import is_protected
 from enforcer.storage.marks import medium
 from enforcer.storage.marks.reservation import PersistentReserveIn

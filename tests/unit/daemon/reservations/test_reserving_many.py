@@ -38,7 +38,7 @@ async def take_over(world):
 async def test_the_last_of_twelve_resets_waits_for_all_others(world, monkeypatch):
     taker = await take_over(world)
     busy_adapter(monkeypatch, lambda tries: tries <= OTHERS)
-    monkeypatch.setattr("enforcer.storage.commands.not_now._FIRST_PAUSE_S", 0)
+    monkeypatch.setattr("enforcer.storage.commands.transient_errors._FIRST_PAUSE_S", 0)
     assert await taker.mount() == ""
     assert world.array.written == ["old"] and world.holders() == {"node-2": "reservation"}
 

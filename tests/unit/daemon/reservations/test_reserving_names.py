@@ -10,7 +10,7 @@ import pytest
 from lab_node import DISK, SECOND, disk, make_node, run
 from lab_reserving import LUN, story
 
-from enforcer.daemon.reservations.entries import UnmatchedEntries
+from enforcer.daemon.reservations.unmatched_entries import UnmatchedEntries
 from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.policy.lun_masks import LunMasks

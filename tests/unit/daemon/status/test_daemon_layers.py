@@ -21,7 +21,7 @@ from enforcer.model import manager_names
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.lease import NodeRecord
 from enforcer.storage.usage.scan import Usage, WritingProcess
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.conflict_board import DoubleUse
 from enforcer.util.errors import UsageError
 
 MMP = ObservedMark("ext4-mmp", "node-9\x1b", "its MMP block: mounted on node-9\x1b", moves=True)

@@ -86,7 +86,7 @@ def test_a_slow_first_scan_keeps_only_the_leases_of_open_disks(node, turn, monke
     ends = threading.Event()
     monkeypatch.setattr(uncounted_uses, "SCAN_TIMEOUT_S", 0)
     monkeypatch.setattr(node.disks, "scan_uses", lambda: ends.wait(HANG_S) and {})
-    monkeypatch.setattr("enforcer.daemon.leases.release.releases.PROCESS_SCAN_WAIT", WaitPolicy(0))
+    monkeypatch.setattr("enforcer.daemon.leases.release.releaser.PROCESS_SCAN_WAIT", WaitPolicy(0))
 
     async def scenario():
         node.openers[DISK] = 1

@@ -17,7 +17,7 @@ from enforcer.daemon import starting
 from enforcer.daemon.judging import probe
 from enforcer.daemon.starting import MAX_CPU_S, MAX_S, ProcessWork, StartProgress
 from enforcer.kernel import abi, anchor, hooks, upcall
-from enforcer.node.files import read_starting
+from enforcer.node.run_files import read_starting
 from enforcer.util.errors import EnforcerError
 
 

@@ -57,7 +57,7 @@ def test_the_view_of_the_settings_knows_whether_a_store_for_several_nodes_stands
 
 @pytest.mark.parametrize(("attached_by", "shared"), [("fc", True), ("local", False)])
 def test_the_hardware_says_whether_other_nodes_see_a_lun(attached_by: str, shared: bool) -> None:
-    """The store of one node leases none that they see (tests/unit/daemon/requests/stages/test_consent.py)."""
+    """The store of one node leases none that they see (tests/unit/daemon/requests/stages/test_manager_stage.py)."""
     device = Device(DevNum(8, 0), "sda", (ResourceId("wwn-a"),), (), attached_by=attached_by)
     devices: Any = SimpleNamespace(catalogue=Catalogue())
     devices.catalogue.remember(KnownDevice(device, DeviceGuard(True), PolicyFacts()))

@@ -23,7 +23,7 @@ from lab_reconciling import Round
 from enforcer.cli.commands.who import select
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon.devices.peers.other_names import OtherNames
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.status.own_devices import OwnDevices
 from enforcer.daemon.status.verbs import WhoVerb
 from enforcer.kernel.abi import GuardState

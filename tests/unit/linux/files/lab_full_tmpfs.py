@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.linux.files import atomic_file, file_lock, reserve, room, tmpfs
-from enforcer.node import files
+from enforcer.linux.files import atomic_file, disk_space, file_lock, reserve, tmpfs
+from enforcer.node import run_files
 
 ALONE = ["unshare", *(["--user", "--map-root-user"] if os.geteuid() else []), "--mount"]
 _NUMBERS = itertools.count()
@@ -27,9 +27,9 @@ def fill(top: Path, lacking: str) -> None:
 
 def reserve_serves(top: Path, lacking: str) -> None:
     reserve.fill(top)
-    assert room.predict_space_error(top) is None
+    assert disk_space.predict_space_error(top) is None
     fill(top, lacking)
-    assert room.predict_space_error(top) is not None
+    assert disk_space.predict_space_error(top) is not None
     for turn in range(2 * reserve.SPARES):  # a replacement uses nothing up, although the filler takes all that is free
         atomic_file.write(top / "file", f"{turn:10000}")
         fill(top, lacking)
@@ -62,10 +62,10 @@ def a_link_is_no_reserve(top: Path, lacking: str) -> None:
 
 
 def promises_are_withdrawn(top: Path, lacking: str) -> None:
-    files.write_promises(top, (files.Promise("8:0", "sda", ("lun",), ("sda",)),), ("other",))
+    run_files.write_promises(top, (run_files.Promise("8:0", "sda", ("lun",), ("sda",)),), ("other",))
     fill(top, lacking)
-    files.withdraw_promises(top)
-    assert (top / files.PROMISED).exists() and not files.read_promises(top) and not files.read_resets(top)
+    run_files.withdraw_promises(top)
+    assert (top / run_files.PROMISED).exists() and not run_files.read_promises(top) and not run_files.read_resets(top)
 
 
 def it_is_enlarged(top: Path, lacking: str) -> None:
@@ -77,7 +77,7 @@ def it_is_enlarged(top: Path, lacking: str) -> None:
         tmpfs.ensure_free_space(top, 1 << 19, 100).partition("=")[0]
         == {"pages": "size", "inodes": "nr_inodes"}[lacking]
     )
-    assert room.probe_space(top) is None and room.predict_space_error(top) is None
+    assert disk_space.probe_space(top) is None and disk_space.predict_space_error(top) is None
     assert os.statvfs(top).f_flag & os.ST_NOSUID
 
 

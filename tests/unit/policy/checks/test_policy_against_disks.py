@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from policy_strategies import devices, policies
 
 from enforcer.model.disks.resource import Device, DevNum, UseKind
-from enforcer.policy.checks.fits import KnownDisks, check_against_disks
+from enforcer.policy.checks.disk_check import KnownDisks, check_against_disks
 from enforcer.policy.checks.lint import check_reachable, conditions_covered
 from enforcer.policy.checks.spellings import expand_masks
 from enforcer.policy.match import MatchResult, any_mask_matches, match_device

@@ -23,7 +23,7 @@ from enforcer.storage.identity import given_names
 from enforcer.storage.identity.contents import HEAD_BYTES, read_content_ids
 from enforcer.storage.identity.given_names import GivenNameResolver
 from enforcer.storage.identity.resolve import Identities
-from enforcer.storage.in_time import NOT_YET
+from enforcer.storage.timed_calls import NOT_YET
 from tools.rig.disks import Does, LabDisks
 from tools.rig.machine import Machine
 

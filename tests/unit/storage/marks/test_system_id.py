@@ -12,9 +12,9 @@ from lab_marks import PV
 from veto_disks import Image
 
 from enforcer.storage.marks import lvm_settings, system_id
-from enforcer.storage.marks.local import LocalNames
-from enforcer.storage.marks.look import read_all_marks
+from enforcer.storage.marks.local_names import LocalNames
 from enforcer.storage.marks.lvm_settings import LvmSettingsError
+from enforcer.storage.marks.reader import read_all_marks
 from enforcer.storage.marks.system_id import SystemIds
 
 MACHINE = "0123456789abcdef0123456789abcdef"

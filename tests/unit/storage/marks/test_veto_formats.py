@@ -17,8 +17,8 @@ from veto_marks import HERE, MIB, anything, bounded, only, owners, seen
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.lvm.label import crc
 from enforcer.storage.marks import lvm, medium, mmp, ocfs2, reservation, sanlock
-from enforcer.storage.marks.look import read_all_marks
 from enforcer.storage.marks.marks import DamagedMark
+from enforcer.storage.marks.reader import read_all_marks
 from enforcer.storage.marks.reservation import PersistentReserveIn
 
 # -- LVM -------------------------------------------------------------------------------------------------------------

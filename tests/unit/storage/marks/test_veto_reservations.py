@@ -14,10 +14,10 @@ from veto_disks import Image
 from veto_marks import HERE, anything, bounded, only, owners, seen
 
 from enforcer.storage.commands.answers import sense_codes
-from enforcer.storage.commands.not_now import StorageNotReady
+from enforcer.storage.commands.transient_errors import StorageNotReady
 from enforcer.storage.marks import reservation
-from enforcer.storage.marks.look import HEAD_BYTES
 from enforcer.storage.marks.marks import DamagedMark
+from enforcer.storage.marks.reader import HEAD_BYTES
 from enforcer.storage.marks.reservation import PersistentReserveIn
 from enforcer.storage.reservations.keys import new_key
 

@@ -14,7 +14,7 @@ from lab_waiting import HANG_S, wait_for
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.identity import stack
-from enforcer.storage.in_time import TimedCalls
+from enforcer.storage.timed_calls import TimedCalls
 from tools.rig.machine import Machine
 
 beside_a_dead_server = pytest.mark.skipif(not lab_dead_server.possible(), reason="users may not serve files here")

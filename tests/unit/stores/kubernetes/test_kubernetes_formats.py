@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Holder, Lease
-from enforcer.stores.kubernetes import cleans
+from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.objects import StoredObject, name_of
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, NodeSession, StoreState, write_lease
 from enforcer.stores.kubernetes.workloads.volume_paths import keys_of, parse_paths
@@ -105,9 +105,9 @@ RECORD = CleanRelease(ResourceId("wwn-a", ("p1",)), "n", "then", "ext4 1 2 3", (
 
 @given(JSON, st.dictionaries(st.sampled_from([*RECORD.as_json(), "base"]), JSON | st.text(), max_size=2))
 def test_a_damaged_record_of_a_clean_release_hides_no_other(odd, changed):
-    entry = cleans.make_entry(RECORD, 0)
-    assert cleans.read({"clean": odd}) == []
-    assert cleans.read({"clean": [odd, entry | changed, entry]}, 0)[-1] == RECORD
+    entry = clean_releases.make_entry(RECORD, 0)
+    assert clean_releases.read({"clean": odd}) == []
+    assert clean_releases.read({"clean": [odd, entry | changed, entry]}, 0)[-1] == RECORD
 
 
 def test_a_lease_of_a_later_version_is_written_back_with_its_unknown_keys():

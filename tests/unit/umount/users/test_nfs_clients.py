@@ -18,9 +18,9 @@ from enforcer.umount import planner
 from enforcer.umount.plan import ClusterResource, ResourceStop
 from enforcer.umount.units import UnitStops
 from enforcer.umount.users import nfs_clients
-from enforcer.umount.users.answer import UseReport, find_uses
 from enforcer.umount.users.namespaces import read_all
 from enforcer.umount.users.subject import NamespaceMounts, UseSubject
+from enforcer.umount.users.use_report import UseReport, find_uses
 
 MOUNTS = NamespaceMounts(read_all(Path("/proc"), ()))
 (TOP,) = (mount for mount in parse(Path("/proc/self/mountinfo").read_bytes()) if mount.target == b"/proc")

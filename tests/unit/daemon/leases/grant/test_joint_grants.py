@@ -17,7 +17,7 @@ from enforcer.daemon.leases.grant.joint_grants import MAX_LEASES
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect, Source
 from enforcer.storage import disk_access
-from enforcer.storage.marks.look import HEAD_BYTES
+from enforcer.storage.marks.reader import HEAD_BYTES
 from tools.rig.array import WE
 from tools.rig.disks import Does
 from tools.rig.group import DISK, map_of, place_of

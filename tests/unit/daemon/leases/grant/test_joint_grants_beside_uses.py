@@ -13,7 +13,7 @@ from lab_reserving import story
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
-from enforcer.daemon.leases.store_state import StoreHealth
+from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.model.disks.disk_facts import UnleasedUse
 from enforcer.model.lease import Granted, NodeRecord
 from enforcer.util.clock import boot_ns

@@ -13,8 +13,8 @@ import pytest
 from lab_node import A1, DISK, PART, PART2, SECOND, A, B, Node, run, turn
 from lab_waiting import LONG_S, until
 
-from enforcer.daemon.leases.grant.taking import PERMIT_NS
-from enforcer.daemon.leases.release.releases import REOPENED_POLL_S
+from enforcer.daemon.leases.grant.acquirer import PERMIT_NS
+from enforcer.daemon.leases.release.releaser import REOPENED_POLL_S
 from enforcer.daemon.usage import counts as use_counts
 from enforcer.daemon.usage.counts import MOMENT_NS, PROGRAM_NS
 from enforcer.kernel.abi import GuardState

@@ -11,7 +11,7 @@ import pytest
 from lab_node import Node, disk, run
 from lab_waiting import HANG_S
 
-from enforcer.daemon.leases.release import release_queue, releases
+from enforcer.daemon.leases.release import release_queue, releaser
 from enforcer.daemon.leases.release.release_queue import MAX_CONCURRENT, ReleaseQueue
 from enforcer.model.disks.resource import DevNum, ResourceId
 
@@ -19,7 +19,7 @@ from enforcer.model.disks.resource import DevNum, ResourceId
 @pytest.fixture(autouse=True)
 def no_timer_is_due(monkeypatch) -> None:
     monkeypatch.setattr(release_queue, "_STEP_S", HANG_S)
-    monkeypatch.setattr(releases, "next_tick", lambda _: asyncio.get_running_loop().time() + HANG_S)
+    monkeypatch.setattr(releaser, "next_tick", lambda _: asyncio.get_running_loop().time() + HANG_S)
 
 
 @pytest.mark.parametrize("told", [True, False], ids=["told of changes", "not told"])

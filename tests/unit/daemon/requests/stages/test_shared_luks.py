@@ -9,7 +9,7 @@ import pytest
 from lab_court import TABLE, entry, refuses
 from lab_node import DISK, SECOND, A, B, disk
 from lab_view import View
-from test_consent import OBJECTS
+from test_manager_stage import OBJECTS
 
 from enforcer.cluster.view import StorageTool
 from enforcer.daemon.requests.stages import shared_luks
