@@ -49,7 +49,7 @@ DISK, PART, PART2, SECOND = DevNum(8, 0), DevNum(8, 1), DevNum(8, 2), DevNum(8, 
 A, A1, A2, B = ResourceId("wwn-a"), ResourceId("wwn-a", ("p1",)), ResourceId("wwn-a", ("p2",)), ResourceId("wwn-b")
 SAN = Rule("san", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("wwn-*",)))
 SECONDS = 1_000_000_000
-MOMENTS = {name: getattr(default_wait, name) for name in ("_MOMENT_NS", "_AUDIT_MOMENT_NS")}
+MOMENTS = {name: getattr(default_wait, name) for name in ("_GRACE_NS", "_AUDIT_GRACE_NS")}
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
