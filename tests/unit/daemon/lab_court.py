@@ -138,7 +138,9 @@ class Court:
             policy=node.current,
             store=node.store,
             store_state=StoreHealth(),
-            recorder=SimpleNamespace(verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))),
+            recorder=SimpleNamespace(
+                record_verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))
+            ),
             disks=node.disks,
             reserved=ReservedLuns((), node.sysfs, node.client.me.boot_id),
             run_dir=node.sysfs,

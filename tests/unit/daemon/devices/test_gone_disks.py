@@ -354,7 +354,7 @@ def test_an_outage_under_many_leases_costs_no_more_for_each(host, monkeypatch):
 
 
 def test_the_loop_rests_after_a_try_that_took_long(host, monkeypatch):
-    for name, value in (("ALL_S", 0.01), ("_REST", math.inf), ("_LONGEST_REST_S", 10 * LONG_S)):
+    for name, value in (("CHECK_ALL_S", 0.01), ("_REST_FACTOR", math.inf), ("_MAX_REST_S", 10 * LONG_S)):
         monkeypatch.setattr(releaser, name, value)
 
     async def scenario():

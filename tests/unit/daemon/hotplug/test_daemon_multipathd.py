@@ -35,7 +35,7 @@ def lab(tmp_path, monkeypatch):
 
 
 def hear(daemon, comm="multipathd", effect=Effect.REFUSE):
-    daemon.hear(SimpleNamespace(caller=SimpleNamespace(comm=comm)), SimpleNamespace(effect=effect))
+    daemon.on_verdict(SimpleNamespace(caller=SimpleNamespace(comm=comm)), SimpleNamespace(effect=effect))
 
 
 def test_multipathd_is_notified_once_and_only_after_it_was_refused(lab):

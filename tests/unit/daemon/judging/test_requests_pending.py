@@ -52,7 +52,7 @@ class Kernel:
         policy = CurrentPolicy(Policy(defaults=Defaults(deadline_s=self.deadline_s), generation=4))
         devices: Any = SimpleNamespace(known={})
         stage: Any = SimpleNamespace(
-            judge=None, find=self.find, pass_carrier=None, decide=None, check_leasable=None, choose=None
+            judge=None, resolve=self.find, pass_carrier=None, decide=None, check_leasable=None, choose=None
         )
         stage.await_path, stage.wait = None, self.find
         stage.recheck_refusal = lambda _, refusal: asyncio.sleep(0, refusal)
@@ -83,7 +83,7 @@ class Kernel:
         judge = DeadlineJudge(stages, nothing, policy, devices, "etcd", leased=lambda _: False)
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(taking=SimpleNamespace(end_permit=self.over.append))
-        recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)
+        recorder: Any = SimpleNamespace(prefetch_caller=self.began_to_read.append, record_verdict=self.record)
         self.requests = PendingRequests(tables, judge, leases, recorder, self.answer)
 
     async def find(self, _request: Request) -> Verdict:

@@ -58,4 +58,4 @@ def test_the_claim_ends_the_note_of_an_earlier_mount_but_not_of_a_writer(court, 
     node.tables.uses.put(FILE, abi.UseEntry(dev=SECOND.to_kernel(), since_ns=5, flags=abi.UseFlag.EARLY))
     node.tables.writers.put(SECOND.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER))
     court.judge(mount(op=abi.Op.SB_ALLOC, fstype=b"btrfs", syscall_nr=431))
-    assert bool(node.devices.uses.noted(SECOND)) == bool(writers)
+    assert bool(node.devices.uses.recorded_use(SECOND)) == bool(writers)

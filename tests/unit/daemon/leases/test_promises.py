@@ -375,9 +375,9 @@ def arming(node: Node, tmp_path: Path, used: set[ResourceId]) -> Promises:
 )
 def test_a_disk_in_use_is_listed_before_its_grant_and_then_its_lease_decides(arming, tmp_path, promised, cut, reset):
     assert arming.arm([A1, B], promised) is promised
-    arming.tell({})
+    arming.publish({})
     assert (told(tmp_path), list(read_resets(tmp_path))) == (cut, reset)
-    arming.tell(held(leased(A1, Guarantee.NONE)), [A1])
+    arming.publish(held(leased(A1, Guarantee.NONE)), [A1])
     assert not told(tmp_path) and not read_resets(tmp_path)
 
 
@@ -472,7 +472,7 @@ def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_notified(arm
 
 
 def test_a_use_that_promised_nothing_gets_no_promise_from_a_store_that_has_lost_its_lease(arming) -> None:
-    arming.tell(held(leased(A1, Guarantee.NONE)))
+    arming.publish(held(leased(A1, Guarantee.NONE)))
     assert arming.arm([A1], Guarantee.CUT) is Guarantee.NONE
 
 

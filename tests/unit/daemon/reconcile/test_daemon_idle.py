@@ -80,8 +80,8 @@ def work_of_a_round(where: Path, volumes: int) -> Counter[str]:
 
     async def one_round():
         await parts[Reconciler].run_once()
-        await parts[OldMaps].look()
-        await parts[MountTracker].look()
+        await parts[OldMaps].compare_all()
+        await parts[MountTracker].refresh()
 
     async def scenario():
         async with AsyncExitStack() as stack:

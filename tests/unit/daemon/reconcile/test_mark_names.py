@@ -26,7 +26,7 @@ class Publisher:
     def __init__(self, node, monkeypatch):
         self.node, self.host = node, "node-1"
         self._patch = monkeypatch
-        node.devices.uses.unseen = False
+        node.devices.uses.first_scan_pending = False
         self._names = MarkNames("node-1", node.sysfs, node.devices, node.leases)
         monkeypatch.delenv("LVM_SYSTEM_DIR", raising=False)
         system = SimpleNamespace(uname=lambda: SimpleNamespace(nodename=self.host), environ=os.environ)
@@ -113,7 +113,7 @@ def test_it_names_a_lun_that_it_uses_until_it_has_the_lease(publisher, source):
     assert publisher.heard().unleased == {B.lun}
     assert run(node.leases.acquire_for_existing_use(node.there[SECOND], budget_s=60)) is None
     assert publisher.heard().unleased == set()
-    node.devices.uses.unseen = True
+    node.devices.uses.first_scan_pending = True
     assert publisher.heard().unleased == {ANY_LUN}
 
 

@@ -51,7 +51,7 @@ def hardened(court: Court, monkeypatch: pytest.MonkeyPatch) -> Court:
 def records(court: Court, verdict: Verdict, *events: tuple[EventKind, dict[str, Any]]) -> list[Verdict]:
     """The records of the kernel's events, after request 5 was left to it."""
     found: list[Verdict] = []
-    recorder: Any = SimpleNamespace(verdict=lambda _intent, verdict, *_: found.append(verdict))
+    recorder: Any = SimpleNamespace(record_verdict=lambda _intent, verdict, *_: found.append(verdict))
     node = court.node
     reactions = KernelEventHandler(
         node.devices,

@@ -65,7 +65,7 @@ def test_a_filesystem_that_only_a_container_has_had_is_in_ordinary_use(host):
 
 def test_a_quiet_round_searches_for_nobody(host, monkeypatch):
     run(host.leak("sda"))
-    for search in ("keepers", "mount_points"):
+    for search in ("find_mount_users", "mount_points"):
         monkeypatch.setattr(kept_leases, search, None)
     assert reasons(host) == [COPY]
 

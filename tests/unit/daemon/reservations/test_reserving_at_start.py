@@ -22,7 +22,7 @@ def looks_slowly(machine, opened):
     node.devices.uses.older.start(lambda dev: dev in opened)
     node.devices.uses.first_scan_pending = True
     machine.start()
-    machine.devices.uses.unseen = True
+    machine.devices.uses.first_scan_pending = True
     machine.devices.uses = node.devices.uses
     machine.devices.uses.has_uncounted_use = node.devices.uses.has_uncounted_use
 
