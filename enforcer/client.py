@@ -7,7 +7,7 @@ with Client().lease("nightly-backup", wait=60) as lease:
         back_up(token=lease.token)
 
 This module needs nothing but Python's standard library, and may be copied into your program. It speaks the protocol of
-the control socket, which docs/events.md describes. Whoever may connect may look; only root gets leases.
+the control socket, which docs/events.md describes. Whoever may connect may read; only root gets leases.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 SOCKET = "/run/enforcer/control.sock"
-ANSWER_S = 30.0  # for an answer, beyond the time that the daemon itself was told to wait
+ANSWER_S = 30.0  # for an answer, beyond the time that the daemon itself was asked to wait
 _LONGEST = 64 * 1024 * 1024  # bytes of one answer
 _LOOK = "systemctl status enforcerd"
 

@@ -3,7 +3,7 @@
 
 mount(8) can only print what errno says, and EBUSY says "already mounted or mount point busy". So the line goes to the
 caller's standard error, if that is a terminal. The process belongs to somebody else: it is held by a descriptor of its
-/proc directory (a pid that was reused meanwhile gives ESRCH), its start time is compared, and its fd 2 is looked at
+/proc directory (a pid that was reused meanwhile gives ESRCH), its start time is compared, and its fd 2 is inspected
 through O_PATH before it is opened: opening anything but a terminal could arm a watchdog or wake a tape drive. We may
 open any terminal, and the caller may not: so nothing is written unless its own descriptor is open for writing. The
 result is ignored: whoever does not read it can ask ``enforcer explain``.
@@ -75,7 +75,7 @@ def _write_to_stderr(directory: int, started: int, text: str) -> bool:
     try:
         if not _is_terminal(cached_stat(path_fd)) or not _is_open_for_writing(directory, path_fd):
             return False
-        # Through our own descriptor: what was looked at is what is opened, whatever becomes of their fd 2.
+        # Through our own descriptor: what was inspected is what is opened, whatever becomes of their fd 2.
         fd = os.open(f"/proc/self/fd/{path_fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
     finally:
         os.close(path_fd)

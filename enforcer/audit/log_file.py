@@ -78,7 +78,7 @@ class LogFile(io.FileIO):
 def open_raw(path: Path, buffer: int = _BUFFER) -> io.BufferedReader:
     """Open a file without decompressing it. Raises EnforcerError."""
     try:
-        # A socket, or the pipe of another user, cannot be opened anew.
+        # A socket, or the pipe of another user, cannot be reopened.
         return io.BufferedReader(LogFile(os.dup(0) if path == STDIN and is_pipe(path) else _path_to_open(path)), buffer)
     except OSError as error:
         raise read_error(path, error) from error

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The boot: the programs that start held stacks and late mounts, and in the folders what prepares them."""
+"""Programs that start held stacks and late mounts at boot. The subpackages prepare the boot for them."""

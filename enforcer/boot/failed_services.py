@@ -20,7 +20,7 @@ _REQUIRES = ("Requires", "BindsTo")
 
 
 class UnitReader(Protocol):
-    """The queries of ``linux.systemd.Systemd`` that are needed here."""
+    """The queries of ``linux.systemd.SystemdBus`` that are needed here."""
 
     def failed_units(self, masks: Sequence[str]) -> list[str]: ...
 

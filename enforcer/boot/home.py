@@ -90,7 +90,7 @@ class HomeStackStarter:
                 self._commands.run(name, commands)
             except NotStarted:
                 self._failures[name] += 1
-                return "peer"  # the next answer tells whether another node was quicker
+                return "peer"  # the next answer shows whether another node was quicker
             if wanted[0].kind != layers.VOLUME:
                 self._commands.await_udev()
         elif why:

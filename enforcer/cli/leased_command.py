@@ -70,13 +70,13 @@ class LeasedCommand:
 
         ``extra_fields`` go into the request for the lease. Raises EnforcerError.
         """
-        program = self._command[0]  # all nodes are told of it, and an argument may be a password
+        program = self._command[0]  # it is published to all nodes, and an argument may be a password
         cgroups.check_writable()  # now, and not at a takeover after days of waiting
         granted = acquire_lease(
             self._socket, {"name": self._name, "command": program or "?", **(extra_fields or {})}, wait_s
         )
         self._token, self._group = number(granted, "token"), cgroups.as_seen_here(Path(text(granted, "group")))
-        if not self._group.parent.is_dir():  # enforcerd gives the lease back when this process has ended
+        if not self._group.parent.is_dir():  # enforcerd releases the lease when this process has ended
             hint = "in a unit, look at InaccessiblePaths=, TemporaryFileSystem= and RootDirectory="
             raise EnforcerError("the control groups are hidden here, so the command cannot enter its own", hint=hint)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # whoever started us may ignore it, and then none comes

@@ -15,17 +15,18 @@ can tell that a node is off prints it.
 
 A node that is off before anything was done proves nothing. An agent asks the same function for off and for status
 (lib/fencing.py.py, fence_action): what that calls off is not switched off, off ends with 0 at once, and status says it
-once more. Many call a virtual machine off that is only suspended, or one that they do not know, and who is resumed
-writes on. So that is for somebody to answer for who has looked.
+once more. Many call a virtual machine off that is only suspended, or one that they do not know, and one that is resumed
+writes on. So somebody who has checked the agent must vouch for it.
 
 Some agents leave the node on and take something from it, its path to the storage say, or only keep books. A status of 2
 is about that then. So each run begins with the agent's metadata, which gives ``on`` an ``automatic="1"`` if the node is
 to undo by itself, once it is up, what was done to it (fencing.py prints that for all ``fabric_fencing``). Those are
-refused, and who does not tell what it can do. The names of others are in enforcer/settings/fencing.py.
+refused, and so is an agent that does not report what it can do. The names of others are in
+enforcer/settings/fencing.py.
 
 The options may hold a password: they are given in a file that exists in memory alone, not on the command line or in the
-environment. fencing.py prints each line that it does not know, so what the agent said is in no sentence, and only root
-is told. Even then, whatever stands in an option is taken out of it.
+environment. fencing.py prints each line that it does not know, so the agent's output is in no message, and only root
+sees it. Even then, whatever stands in an option is taken out of it.
 """
 
 from __future__ import annotations

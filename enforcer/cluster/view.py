@@ -82,7 +82,7 @@ class UseQuery:
     tool: StorageTool | None = None  # the program that asks
     is_disk: bool = False  # a disk, a partition or a multipath map: no stop of a resource removes it
     reloads: DevNum | None = None  # the map that gets the table
-    leased: bool = False  # an open under a lease of the store for one node. Doubt is no objection to it
+    leased: bool = False  # an open under a lease of the store for one node. Uncertainty does not block it
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,12 +102,12 @@ class FencingEvent:
 
     node: str
     key: str
-    done: bool  # confirmed; a failed one is told by nobody
+    done: bool  # confirmed; nobody reports a failed one
     at_s: float | None = None  # when it was done, in seconds since 1970, if the manager says it in a way we can read
     by_hand: bool = False  # somebody has answered for it that the node is off
     # Why the node may run on although this is done; empty if the boot that it struck is over.
     uncertain_reason: str = ""
-    abandoned: bool = False  # not done, and the node that waited for its end is lost: nobody will tell it
+    abandoned: bool = False  # not done, and the node that waited for its end is lost: nobody will report it
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the commands share: the control socket's client, output, paths and the command log."""
+"""Shared parts of the commands: the control socket's client, output, paths and the command log."""

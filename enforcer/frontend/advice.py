@@ -60,7 +60,7 @@ def warning_for(hint: str) -> str:
 def hint_lines(hint: str) -> list[str]:
     """Split a hint into lines, with a warning before the step that fences. Earlier steps need none.
 
-    A hint may come from a daemon of any version, so only the command itself tells that it needs the warning.
+    A hint may come from a daemon of any version, so only the command itself shows that it needs the warning.
     """
     fences = _FENCING_COMMAND.search(hint)
     if not fences:

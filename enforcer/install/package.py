@@ -200,7 +200,7 @@ def _announce(chosen: settings.Settings) -> None:
 def _leave_kubernetes(chosen: settings.Settings) -> None:
     from enforcer.install.removal import forget_renewals
 
-    # In this order: if the settings have a mistake, only the mark tells that this node may have a label.
+    # In this order: if the settings have an error, only the mark shows that this node may have a label.
     for message in filter(None, (unlabel(chosen), forget_renewals(chosen))):
         _report(for_terminal(message, 4096))
 

@@ -2,7 +2,8 @@
 """Sets and clears the immutable flag of empty mount points, so that no service writes below a line that waits.
 
 A directory is listed in ``RECORD`` before it gets the flag, so it is found after a crash. It also gets the attribute
-``_MARK``. That tells our flag from an administrator's, also for another node: a mount point may lie on a shared disk.
+``_MARK``. That distinguishes our flag from an administrator's, also for another node: a mount point may lie on a shared
+disk.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Raises the count of a virtual machine's boot, which reveals a restored copy.
 
-See ``cluster/etcd/boot_counts.py``.
+See ``stores/etcd/boot_counts.py``.
 
-The count is the boot clock in seconds. So it grows whatever has become of the last one, and tells when the next is due.
+The count is the boot clock in seconds. So it grows whatever has become of the last one, and shows when the next is due.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class BootCounter:
             elif await counts.write(me, session, count, revision):
                 self._due_s = count + INTERVAL_S
         except EnforcerError as error:
-            log.debug("this boot has not counted: %s", error)  # the renewals report the store's trouble
+            log.debug("this boot has not counted: %s", error)  # the renewals report the store's errors
 
     async def _save(self, boot_id: str, count: int) -> bool:
         thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="count")  # the loop's few are for names of hosts

@@ -103,7 +103,7 @@ class DaemonMonitor:
                 if answered:
                     return True
                 time.sleep(self._timeout_s / _CHECKS)
-            # No work brings a lost connection back. And if the lock file names this process, its looks are no work.
+            # No work brings a lost connection back. And if the lock file names this process, its checks are no work.
             works = self._is_probing and wait.activity.pid != os.getpid() and wait.activity.has_progressed()
             wait.idle_checks = 0 if works else wait.idle_checks + 1
             if wait.idle_checks >= _CHECKS:

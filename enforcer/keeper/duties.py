@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("enforcer-keeper")
 RETRY_S = 1.0
 _CHECK_INTERVAL_S = 1.0
-_FAST_CHECK_INTERVAL_S = 0.2  # between two looks, if news must not wait
+_FAST_CHECK_INTERVAL_S = 0.2  # between two checks, if news must not wait
 _WEIGHTS_INTERVAL_S = 30.0
 _KUBELET_S = 600.0  # after the boot; the keeper starts before the kubelet has reported whose machine the Node is
 
@@ -88,10 +88,10 @@ class Keeper:
         self._access: EtcdAccess | KubernetesApi | None = None
         self._tiers = chosen.lost.tiers(cpuinfo)
         self._watchdog = WatchdogController(chosen.lost.watchdog, self._tiers, pins=self._pins, run_dir=self._run_dir)
-        self._promised: FencingTiers | None = self._watchdog.tiers  # as the daemon was told; None if that failed
+        self._promised: FencingTiers | None = self._watchdog.tiers  # as published to the daemon; None if that failed
         self._boot_counter = BootCounter(chosen, root)
         self._count: Callable[[SessionFacts], None] = lambda _: None  # for the present session; only etcd has counts
-        self._revoker_deadline_ns = -1  # the deadline that the revoker was told
+        self._revoker_deadline_ns = -1  # the deadline that was published to the revoker
         self._stop = asyncio.Event()
 
     def stop(self) -> None:
@@ -343,7 +343,7 @@ class Keeper:
         loop = asyncio.get_running_loop()
 
         def attach_to_gate() -> None:
-            with contextlib.suppress(EnforcerError, OSError):  # it is being replaced: the next turn finds the new one
+            with contextlib.suppress(EnforcerError, OSError):  # it is being replaced: the next pass finds the new one
                 self._attach_to_gate()
 
         def watch(stopped: threading.Event) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer-keeper``: keeps the node's session alive, and writes its deadline for the kernel.
+"""``enforcer-keeper`` keeps the node's session alive, and writes its deadline for the kernel.
 
 It is a process of its own so that nothing the daemon does (a policy reload, a long scan, a restart, a crash) can delay
 a renewal. It has no policy and serves no upcall. If it dies, the kernel's deadline passes by itself and every guarded

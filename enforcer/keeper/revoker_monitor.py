@@ -21,7 +21,7 @@ from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 _SLOW_NS = 20_000_000_000  # the upper limit. It is short, because nobody replaces the revoker if the keeper fails too.
-_REPLACE_NS = 8_000_000_000  # for the keeper's next look, and for a start on a busy node
+_REPLACE_NS = 8_000_000_000  # for the keeper's next check, and for a start on a busy node
 
 
 class RevokerMonitor:
@@ -44,7 +44,7 @@ class RevokerMonitor:
         if self._activity is None or beat.beat_ns != self._late_beat_ns:
             self._activity = ActivityMonitor(beat.pid)
             self._late_beat_ns = beat.beat_ns
-        # Also before it counts as silent: the next look needs one to compare with.
+        # Also before it counts as silent: the next check needs one to compare with.
         works = self._activity.has_progressed()
         if not beat.is_silent(now_ns):
             return True

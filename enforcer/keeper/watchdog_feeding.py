@@ -25,7 +25,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.disks.resource import DevNum
 from enforcer.util.clock import boot_ns
 
-FEEDS_PER_TIMEOUT = 5  # within the time-out that the device was told
+FEEDS_PER_TIMEOUT = 5  # within the time-out that was set on the device
 
 
 def may_feed(now_ns: int, last_pet_ns: int, *, refused: bool, in_use: Callable[[], bool]) -> bool:
@@ -58,7 +58,7 @@ def has_guarded_use(tables: Tables, cut: Callable[[], frozenset[DevNum]] = froze
             return True
         if counts is None or key in readers:
             continue
-        # while a lease is being given back, a file may have its permit already and not be marked so
+        # while a lease is being released, a file may have its permit already and not be marked so
         refused = 0 if entry.state == GuardState.CLOSING else counts.unpermitted
         if counts.uses > refused or counts.inflight > 0:
             return True
@@ -144,7 +144,7 @@ class WatchdogFeeder:
     def _may_be_in_use(self) -> bool:
         try:
             return self._in_use()
-        except Exception:  # a doubt is a use
+        except Exception:  # an uncertain state counts as a use
             return True
 
     def _run(self) -> None:

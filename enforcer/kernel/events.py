@@ -16,7 +16,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.libbpf import library, wrap_ring_callback
 from enforcer.model.disks.resource import DevNum
 
-BATCH_SIZE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
+BATCH_SIZE = 32  # events between two passes of the loop: thousands pile up while no daemon runs
 RING_BYTES = 1 << 20  # bpf/maps.h
 
 _KNOWN_FLAGS = sum(abi.EventFlag)

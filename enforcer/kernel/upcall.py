@@ -2,7 +2,7 @@
 """The upcall server: one FUSE mount with one file, served from the daemon's own loop.
 
 Reading the attribute ``user.enforcer.ask`` of that file is the question of a gate that sleeps in the kernel; the
-value given back is its verdict. Requests are answered in any order, so one slow store holds up nobody else. On
+returned value is its verdict. Requests are answered in any order, so one slow store holds up nobody else. On
 INTERRUPT the request is answered with EINTR at once, because the caller has a signal to handle; what was asked is
 kept by :mod:`enforcer.daemon.judging.pending`, and a restarted syscall joins it. A call that
 would not be restarted goes on waiting (``interrupts.py``).
@@ -39,7 +39,7 @@ from enforcer.util.clock import boot_ns
 
 START_TIMEOUT_NS = 10_000_000_000
 _POLL_NS = 20_000_000
-_KILLED_POLL_S = 0.1  # FUSE sends one INTERRUPT for a request, so nothing tells of a later signal
+_KILLED_POLL_S = 0.1  # FUSE sends one INTERRUPT for a request, so nothing reports a later signal
 _MNT_FORCE, _MNT_DETACH, _MS_NOSUID, _MS_NODEV = 1, 2, 2, 4
 log = logging.getLogger(__name__)
 

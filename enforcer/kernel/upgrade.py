@@ -62,7 +62,7 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
         return now is not None and now.since_ns == files[key].since_ns
 
     def add(key: bytes, n: int, use: abi.UseEntry) -> None:
-        use.flags &= ~int(abi.UseFlag.UNPERMITTED)  # the new gate will not hear of its permit
+        use.flags &= ~int(abi.UseFlag.UNPERMITTED)  # the new gate will not receive its permit
         error = run_program(program, abi.CountHandover(int.from_bytes(key, "little"), n, use))
         if error not in (0, errno.EEXIST):
             raise KernelError("a count of the old programs could not be taken over", errno=error)

@@ -21,7 +21,7 @@ from enforcer.linux.kernel_cmdline import has_bpf, read_cmdline
 
 _LOADER_INFO = "sys/firmware/efi/efivars/LoaderInfo-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f"
 _PARTITIONS = ("efi", "boot", "boot/efi")  # where the Boot Loader Specification has its entries
-_OTHER_TOOLS = ("run/ostree-booted", "etc/kernelstub")  # they write the entries anew from settings of their own
+_OTHER_TOOLS = ("run/ostree-booted", "etc/kernelstub")  # they regenerate the entries from settings of their own
 _REFIND = "boot/refind_linux.conf"
 _NOT_COPIED = ("BOOT_IMAGE=", "initrd=", "lsm=", "enforcer=", "systemd.machine_id=")  # the tools add the last one
 _RESCUE = re.compile(
@@ -242,7 +242,7 @@ class _BootSystem:
     def _persistent_options(self) -> list[str]:
         """Return the options of the stored entry that is most like this boot, or none.
 
-        /proc/cmdline does not tell what was typed for one boot. This boot may also have come from an entry for rescue.
+        /proc/cmdline does not show what was typed for one boot. This boot may also have come from an entry for rescue.
         """
         stored = [read_cmdline(entry, "options").split() for entry in self._own_entries()]
         stored = [[word for word in words if not word.startswith(_NOT_COPIED)] for words in stored]

@@ -19,7 +19,7 @@ from enforcer.model.disks.resource import ResourceId
 class CleanRelease:
     """The record of one clean release.
 
-    ``state`` is that of the filesystem, in the terms of ``storage/vetoes/recovery.py``. ``at`` is RFC 3339, for people.
+    ``state`` is that of the filesystem, in the terms of ``storage/marks/recovery.py``. ``at`` is RFC 3339, for people.
     """
 
     resource: ResourceId

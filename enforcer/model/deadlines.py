@@ -24,7 +24,7 @@ from dataclasses import dataclass
 MARGIN_S = 0.5  # scheduling
 DRIFT = 1 / 500  # clocks that run unequally
 RENEWALS = 3  # a lease outlives two lost renewals
-ROUND_S = 3.0  # between two looks of a daemon at the store
+ROUND_S = 3.0  # between two reads of the store by a daemon
 SECOND_NS = 1_000_000_000
 
 

@@ -11,7 +11,7 @@ LEASE_TAKEN: Final = "lease-taken"
 LEASE_GONE: Final = "lease-gone"
 NODE_FENCED: Final = "node-fenced"
 TAKEN_OVER: Final = "taken-over"
-LIVE: Final = "live"  # all was told that is in use now; what follows happens as it is told
+LIVE: Final = "live"  # all current uses were sent; the events that follow are sent as they happen
 TOO_SLOW: Final = "too-slow"  # the last event on this connection
 
 ENDED_BY: Final = {MOUNTED: GONE, LEASE_TAKEN: LEASE_GONE}

@@ -41,7 +41,7 @@ class FindingCode:
 
     ``clause`` follows the verdict in the first line, which must fit into 80 columns.
 
-    ``published``: the other nodes are told. A finding about another node or about the store is not published, because
+    ``published``: the other nodes see it. A finding about another node or about the store is not published, because
     one fault would then make every node write. Neither is one that keeps this node from writing to the store.
     """
 

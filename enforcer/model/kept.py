@@ -6,15 +6,15 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
-KEPT = "kept"  # the fact by which a lease in Kubernetes tells of a mount that is left over
+KEPT = "kept"  # the fact by which a lease in Kubernetes reports a mount that is left over
 
 
 class KeptCause(StrEnum):
     """The kinds of reasons, as the metrics name them."""
 
     UNKNOWN_LUN = "unknown-lun"  # a device is in use, and nobody can tell which LUN it lies on
-    PROCESSES = "processes"  # a look at all processes has not ruled out a use
-    OPEN = "open"  # something in the kernel has the device open, or that cannot be told
+    PROCESSES = "processes"  # a scan of all processes has not ruled out a use
+    OPEN = "open"  # something in the kernel has the device open, or that is uncertain
     PARTITION = "partition"  # a partition in use may lie elsewhere than its own lease says
     UNWRITTEN = "unwritten"  # dirty pages could not be written back
     RESERVATION = "reservation"  # the storage has not ended the reservation

@@ -8,14 +8,14 @@ The rules, each of which a mutant breaks:
 
 - Nothing is permitted but what is live, not stale, and under a session whose deadline has not passed. The deadline
   alone is waived for a device that this node writes to anyway, if :func:`allows_waiver` says so.
-- Giving back closes the guard's table first, looks for uses second, and tells the store last. A use that is found leads
-  back to live; once the store was told, only a grant does.
-- A token only grows. A lower one than ever seen comes from a store that forgot (restored from a copy, made anew), and
+- A release closes the guard's table first, scans for uses second, and notifies the store last. A use that is found
+  leads back to live; once the store was notified, only a grant does.
+- A token only grows. A lower one than ever seen comes from a store that forgot (restored from a copy, recreated), and
   nothing that it says is known.
 - What the store does not know any more is never live, whatever we think.
 
-Time enters twice: whoever asks says whether the session is live at that moment, and :func:`phase_at` tells what a live
-lease has become by the clock alone, because nobody may be there to run an event when a deadline passes.
+Time enters twice: whoever asks says whether the session is live at that moment, and :func:`phase_at` returns what a
+live lease has become by the clock alone, because nobody may be there to run an event when a deadline passes.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Phase(StrEnum):
     FREE = "free"  # nothing of ours
     ACQUIRING = "acquiring"  # the store was asked
     LIVE = "live"
-    CLOSING = "closing"  # nothing new starts; perhaps it is being given back, perhaps it is gone
+    CLOSING = "closing"  # nothing new starts; perhaps it is being released, perhaps it is gone
     TAKEN_OVER = "taken over"  # the store does not know it as ours any more; what uses it here goes on to count
     EXPIRING = "expiring"  # by the clock: every renewal that may fail has failed
     LOST = "lost"  # by the clock: the deadline has passed, and what used it is silenced

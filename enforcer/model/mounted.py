@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from enforcer.util.escape import PATH_LIMIT, for_terminal
 
-MAX_LISTED = 16  # mount points or resources that are told of one filesystem
+MAX_LISTED = 16  # mount points or resources that are published for one filesystem
 UNKNOWN_UID = -1  # in the place of a user id
 
 

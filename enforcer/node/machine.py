@@ -4,7 +4,7 @@
 A name proves nothing, because a clone or a replacement has the same. The state directory alone proves nothing either,
 because a clone carries a copy of it. So each boot is written down with the identity of its hardware.
 
-The restored backup of a virtual machine has that identity too. Only a count can tell it (``etcd/boot_counts.py``).
+The restored backup of a virtual machine has that identity too. Only a count can detect it (``etcd/boot_counts.py``).
 """
 
 from __future__ import annotations

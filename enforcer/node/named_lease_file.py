@@ -22,10 +22,10 @@ class NamedLeaseEntry:
 
     name: str
     token: int = 0  # 0: not granted yet
-    pid: int = 0  # the process that it ends with; 0: it stays until somebody gives it back
+    pid: int = 0  # the process that it ends with; 0: it stays until somebody releases it
     began: int = 0  # when that process began, in clock ticks after the boot
     group: str = ""  # the control group of its command, if it has one
-    promised: bool = False  # the store was told that the group ends by itself
+    promised: bool = False  # the store has on record that the group ends by itself
 
 
 def write_named(run_dir: Path, leases: tuple[NamedLeaseEntry, ...]) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 NO_SESSION = "this node has no live session in the lease store"
-SLACK_S = 2.0  # beyond its TTL: etcd looks for expired leases twice a second, a new leader extends them
+SLACK_S = 2.0  # beyond its TTL: etcd checks for expired leases twice a second, a new leader extends them
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A parsed TOML file, with the line of each key and all problems found in it.
 
-tomllib (Python 3.11) tells the line of a syntax error only; a wrong value must be found by hand in a file of two
+tomllib (Python 3.11) reports the line of a syntax error only; a wrong value must be found by hand in a file of two
 hundred lines. So the text is walked a second time by a scanner that knows just enough of TOML 1.0
 (https://toml.io/en/v1.0.0) to say where each key stands. It runs only on text that tomllib took; where the two should
 ever differ, the line falls back to that of the nearest enclosing table, and no value is affected.

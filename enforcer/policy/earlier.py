@@ -2,7 +2,7 @@
 """Find the earlier rules that may shadow a rule, without comparing every pair.
 
 A rule decides for another one only if each of its conditions is as wide as the other's. So it is filed under one of
-them, that which the fewest rules share, and is looked at only for rules that have this condition too.
+them, that which the fewest rules share, and is checked only for rules that have this condition too.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 """A rule's message template for refused callers, which is filled in when the refusal is known.
 
 The template is an administrator's, the values come from other people's processes and other nodes. So this is not
-``str.format``: no attributes, no indexing, no format specifications, one pass, and a value is never looked into again.
+``str.format``: no attributes, no indexing, no format specifications, one pass, and a value is never expanded again.
 Values are escaped by whoever shows the text, for only they know where it goes.
 """
 

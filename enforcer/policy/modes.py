@@ -10,9 +10,9 @@ Options that nobody could read, and every other word by which locking or the hea
 So what is not known to be shared is exclusive: the mistake is a refusal.
 
 ocfs2 with the stack o2cb has a second use: mount.ocfs2 opens the device for writing to hand it to the heartbeat in the
-kernel, before it mounts. That open is let through under the shared lease because of the program, for nothing else tells
-it from any other writer's. The path that is compared here is not enough: ``callers.runs()`` says whether it is the
-host's own program. The kernel's half is ``starts_heartbeat()`` in bpf/task.h.
+kernel, before it mounts. That open is let through under the shared lease because of the program, for nothing else
+distinguishes it from any other writer's. The path that is compared here is not enough: ``callers.runs()`` says whether
+it is the host's own program. The kernel's half is ``starts_heartbeat()`` in bpf/task.h.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from enforcer.model.disks.resource import UseKind
 from enforcer.policy.steps import PrepareStep
 from enforcer.policy.words import PolicyWord
 
-# What ``on`` may hold. An umount is never refused: it gives back what others wait for.
+# What ``on`` may hold. An umount is never refused: it releases what others wait for.
 RULE_USES = tuple(kind for kind in UseKind if kind is not UseKind.UMOUNT)
 
 
@@ -119,7 +119,7 @@ class Rule:
     match: Match = Match()
     verdict: RuleVerdict = RuleVerdict.LEASE
     errno: int = errno.EBUSY  # positive
-    wait_s: float = 0.0  # how long a caller waits for any holder; at 0, only for one that is letting go
+    wait_s: float = 0.0  # how long a caller waits for any holder; at 0, only for one that is releasing
     message: str = ""  # template (enforcer.policy.message); "" lets the verdict's reason speak
     multi_attached: bool | None = None  # what the administrator states: other nodes see these LUNs (not)
     file: str = ""

@@ -20,7 +20,7 @@ from enforcer.policy.fields import TomlTable, suggest
 MAX_STEPS = 16
 DEFAULT_TIMEOUT_S = 30.0
 MAX_TIMEOUT_S = 600.0
-NAMES = ("source", "target", "device")  # what a program of the site may be told; device: another word for source
+NAMES = ("source", "target", "device")  # what a program of the site may be passed; device: another word for source
 EVENT_NAMES = (*NAMES, "event", "fstype", "node", "rule")  # and one that runs for an event
 OF_THE_MOUNT = "activate"  # as the value of ``lvm``: the volume that is about to be mounted
 

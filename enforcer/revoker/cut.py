@@ -42,7 +42,7 @@ TICK_S = 0.1
 SETTLE_S = 0.01  # between two tries to cut a device
 LATE_NS = 1_000_000_000  # what a cut that begins late gets at least
 GRACE = 0.25  # part of the budget that filesystems get before the disks go
-RECHECK_NS = 1_000_000_000  # how often a disk is looked at that was cut
+RECHECK_NS = 1_000_000_000  # how often a disk that was cut is checked
 
 
 class CutWorkers:
@@ -177,7 +177,7 @@ class Revoker:
         return int((self._deadline.cut_s if self._deadline is not None else 0.0) * 1e9)
 
     def _refresh(self) -> None:
-        # what cannot be read ends the turn without a sign of life, and what was told last holds
+        # what cannot be read ends the pass without a sign of life, and what was published last holds
         if stamp := self._stamp_if_changed(run_files.DEADLINE):
             self._deadline = run_files.read_deadline(self._run_dir)
             self._file_stamps[run_files.DEADLINE] = stamp

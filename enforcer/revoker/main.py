@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer-revoker``: keeps the promise of a cut when neither keeper nor daemon can.
+"""``enforcer-revoker`` keeps the promise of a cut when neither keeper nor daemon can.
 
 It is a process of its own, so that it acts when the others hang, are stopped or dead: it needs them only for the files
 that they have left. It is locked into memory, speaks to no network, and holds nothing of a filesystem open. What it

@@ -69,7 +69,7 @@ class Namespace:
         return []
 
     def _delete(self, which: tuple[Path, int]) -> None:
-        with contextlib.suppress(OSError):  # from Linux 6.16 on, a namespace can be told to outlast its paths
+        with contextlib.suppress(OSError):  # from Linux 6.16 on, a namespace can be set to outlast its paths
             self._controls.store(self._block / "delayed_removal_secs", "0\n")
         try:
             if not _has_gone(*which):

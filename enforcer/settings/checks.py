@@ -58,7 +58,7 @@ def _check_lost(settings: Settings, document: Document) -> None:
     kind, lost = settings.store.kind, settings.lost
     stated = document.data.get("store")
     if kind is StoreKind.ETCD or (isinstance(stated, dict) and stated.get("kind", kind) != kind):
-        return  # a kind that is none has been told of: perhaps it was to be etcd
+        return  # an invalid kind was already reported: perhaps it was to be etcd
     for key, wanted in (("cut", lost.cut_s > 0), ("watchdog", lost.watchdog), ("reservation", lost.reservation)):
         timed = key in ("cut", "watchdog")
         if wanted and (timed or kind is not StoreKind.SANLOCK):

@@ -47,7 +47,7 @@ _NEVER = ("command", "path")  # the arguments of the first may hold a password, 
 
 
 class _UnknownCluster(Exception):
-    """The memory does not tell which cluster this node was in."""
+    """The memory does not show which cluster this node was in."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,7 @@ def no_lease_marker(run_dir: Path, store: StoreSettings) -> Path:
 def may_hold_leases(run_dir: Path, store: StoreSettings) -> bool:
     """Return True if this node may hold a lease in that store.
 
-    The marker stands for the leases of disks. Named leases have their own file: see ``lost/named.py``.
+    The marker stands for the leases of disks. Named leases have their own file: see ``node/named_lease_file.py``.
     """
     import json
 

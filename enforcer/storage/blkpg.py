@@ -2,7 +2,7 @@
 """Reads the partition change that a caller of BLKPG requests from its memory.
 
 BLKPG tells the kernel where a partition lies, whatever the table on the disk says (include/uapi/linux/blkpg.h).
-Partitioning tools, partx and resizepart use it. The caller can change its memory after we looked, as with a
+Partitioning tools, partx and resizepart use it. The caller can change its memory after we have read it, as with a
 device-mapper table.
 """
 

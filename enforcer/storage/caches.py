@@ -61,7 +61,7 @@ class PartitionTableDigest(NamedTuple):
     """The digests of a partition table as it was on the disk at one moment."""
 
     digest: str  # another one for another table
-    complete_digest: str  # of all that tells where the partitions lie; "" if more of the disk than its beginning does
+    complete_digest: str  # of all that defines where the partitions lie; "" if more of the disk than its beginning does
 
 
 def read_table_digest(disks: DiskAccess, dev: DevNum, start: bytes = b"") -> PartitionTableDigest:

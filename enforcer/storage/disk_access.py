@@ -142,7 +142,7 @@ class DiskAccess:
         self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
         self.zfs = ImportedPools(root)
         self.process_scanner = ProcessScanScheduler(self._scan_uses_and_written)
-        self.written: set[DevNum] = set()  # by nobody whom the counts know; looks find them until they are closed
+        self.written: set[DevNum] = set()  # by nobody whom the counts know; scans find them until they are closed
         self._stats = FileStatter()
         self._nodes: dict[DevNum, str] = {}
         self._in_flight: dict[tuple[WaitPolicy, Hashable], set[asyncio.Future[Any]]] = {}
@@ -236,8 +236,8 @@ class DiskAccess:
 
         ``about`` is usually a device.
 
-        Raises TimeoutError if there is no answer in time. Each call asks anew, for an old answer may be too old; but it
-        waits until one of the threads before it is back, if there are as many as may be.
+        Raises TimeoutError if there is no answer in time. Each call asks again, for an old answer may be too old; but
+        it waits until one of the threads before it is back, if there are as many as may be.
         """
         key = (wait_policy, about)
         async with asyncio.timeout(wait_s(wait_policy.within_s)):
@@ -313,7 +313,7 @@ class DiskAccess:
         if not self._in_flight.get(key):
             self._in_flight.pop(key, None)
         if done.done() and not done.cancelled():
-            done.exception()  # heard, though perhaps nobody waits for it any more
+            done.exception()  # retrieved, though perhaps nobody waits for it any more
 
     # -- nodes -------------------------------------------------------------------------------------------------------
 

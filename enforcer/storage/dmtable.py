@@ -3,8 +3,8 @@
 
 DM_TABLE_LOAD is the one moment at which a dm device takes its lower devices; nobody opens them in user space before
 that. The table is a ``struct dm_ioctl`` and a chain of ``struct dm_target_spec`` (include/uapi/linux/dm-ioctl.h),
-walked here as populate_table() in drivers/md/dm-ioctl.c walks it. The caller can change its memory after we looked:
-what is found here says which leases to take, and the guard judges each device number that the kernel then opens.
+walked here as populate_table() in drivers/md/dm-ioctl.c walks it. The caller can change its memory after we have read
+it: what is found here says which leases to take, and the guard judges each device number that the kernel then opens.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.sysfs import escape
 from enforcer.util.errors import EnforcerError
 
-#: The ioctl: _IOWR(0xfd, 9, struct dm_ioctl). Only the low 16 bits are looked at by the kernel.
+#: The ioctl: _IOWR(0xfd, 9, struct dm_ioctl). The kernel compares only the low 16 bits.
 DM_TABLE_LOAD = 0xC138FD09
 
 #: _IOWR(0xfd, 7, struct dm_ioctl): name and uuid of a device, nothing is changed.
@@ -33,7 +33,7 @@ DM_TABLE_STATUS, _STATUS_TABLE = 0xC138FD0C, 1 << 4
 DM_DEV_SUSPEND = 0xC138FD06
 _READ_ONLY, _SUSPENDED, _BUFFER_FULL, _SKIP_LOCKFS, _QUERY_INACTIVE = 1 << 0, 1 << 1, 1 << 8, 1 << 10, 1 << 12
 
-#: Longest table and most targets that are looked at. A longer table is an error, so it is refused, not passed
+#: Longest table and most targets that are parsed. A longer table is an error, so it is refused, not passed
 #: over.
 MAX_BYTES = 16 << 20
 MAX_TARGETS = 4096

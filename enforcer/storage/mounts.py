@@ -94,7 +94,7 @@ def split_options(options: bytes) -> tuple[tuple[bytes, bytes], ...]:
 def block_devices(root: Path, mount: Mount) -> tuple[DevNum, ...]:
     """Return the block devices that hold the filesystem; none for tmpfs, nfs or overlay.
 
-    Raises Unreadable if sysfs does not tell. Journals that are named only in the superblock on disk are not seen.
+    Raises Unreadable if sysfs does not show it. Journals that are named only in the superblock on disk are not seen.
     """
     found = [mount.dev] if mount.dev.major else []
     if not mount.dev.major and mount.fstype in _MEMBER_TYPES:

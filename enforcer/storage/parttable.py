@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Checks that a partition lies where the table on the disk has it.
 
-The kernel's partitions are what somebody told it: from the table when the disk appeared, or by hand (BLKPG: partx,
+The kernel's partitions are those that it was given: from the table when the disk appeared, or by hand (BLKPG: partx,
 addpart). A partition of any number can be laid over another one, and a lease on its name would then say nothing of the
 blocks. So what the kernel has is compared with what util-linux reads from the disk; its partx knows every kind of table
 that Linux does.
@@ -84,7 +84,7 @@ def update_command(disk: Device, piece: str = "") -> str:
     """Return the command that gives the kernel the table of a disk.
 
     The partitions of a map are maps that kpartx has made, and ``piece`` is the name of one. kpartx would rename them,
-    unless it is told what stands before their numbers.
+    unless it is given what stands before their numbers.
     """
     if not disk.name.startswith("dm-"):
         return f"partx --update {disk.path}"

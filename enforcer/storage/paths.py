@@ -76,7 +76,7 @@ def find_no_path(disks: DiskAccess, dev: DevNum, depth: int = 0) -> NoPath | Non
     """
     with contextlib.suppress(OSError, sysfs.Unreadable):
         if sysfs.read_text(f"{sysfs.link_of(disks.root, dev)}/device/state") == "running":
-            return None  # a SCSI disk: one read tells what the rest would find with four
+            return None  # a SCSI disk: one read shows what the rest would find with four
         directory = sysfs.device_dir(disks.root, dev)
         if directory is None or depth == _MAX_LAYERS:
             return None

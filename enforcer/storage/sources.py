@@ -47,7 +47,7 @@ _libc.syscall.restype = ctypes.c_long
 def resolve(tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bool = True) -> DevNum | None:
     """Return the block device that ``source`` names for task ``tid``, or None if we see none.
 
-    With ``may_wait`` false only what the kernel has cached is looked at. Raises BlockingIOError if that is not enough,
+    With ``may_wait`` false only what the kernel has cached is read. Raises BlockingIOError if that is not enough,
     and nothing else.
     """
     if not source or len(source) >= _PATH_MAX or b"\0" in source:

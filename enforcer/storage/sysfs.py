@@ -199,7 +199,7 @@ def linked_devices(directory: Path, *, allow_gone: bool = False) -> tuple[tuple[
 
     Raises Unreadable if one of them has no number any more, because it went away during the read. With ``allow_gone``,
     one that is still there is enough: a multipath map keeps the link of a path that is gone until its table is loaded
-    anew.
+    again.
     """
     found: list[tuple[str, DevNum]] = []
     gone = ""

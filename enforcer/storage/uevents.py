@@ -4,7 +4,7 @@
 A NETLINK_KOBJECT_UEVENT socket in multicast group 1 (lib/kobject_uevent.c). A message is ``action@devpath``, a NUL,
 then ``KEY=VALUE`` strings, each ended by a NUL. udevd sends its own messages to group 2, and any process with
 CAP_NET_ADMIN may send to group 1: only what the kernel sent (netlink port 0) is taken. If we are too slow the kernel
-drops messages and says ENOBUFS once; after that nothing is known, and everything must be looked at again.
+drops messages and says ENOBUFS once; after that nothing is known, and everything must be scanned again.
 """
 
 from __future__ import annotations

@@ -160,7 +160,7 @@ class Ruling:
 
         A lease that only gets other terms keeps the start time and facts of its use.
 
-        But ``since`` begins anew before and after a hand-over. Otherwise the audit logs would show an overlap.
+        But ``since`` is reset before and after a hand-over. Otherwise the audit logs would show an overlap.
         """
         found = []
         for resource, claim in self.claims.items():

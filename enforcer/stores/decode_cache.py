@@ -39,7 +39,7 @@ class DecodeCache(Generic[T]):
         made: DecodeCache[T] = DecodeCache()
         for arguments in calls:
             try:
-                content: object = marshal.dumps(arguments, _BY_CONTENT)  # unlike ==, it tells 1 from true
+                content: object = marshal.dumps(arguments, _BY_CONTENT)  # unlike ==, it distinguishes 1 from true
             except ValueError:  # no plain JSON
                 content = object()
             entry = self._by_content.get(content) or _CacheEntry(decode(*arguments), arguments[-1])

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The highest token ever seen, by LUN, in a file that outlives the daemon and the boot.
 
-An external store may be restored from a backup or made anew. Its tokens then begin again below those that storage
+An external store may be restored from a backup or recreated. Its tokens then begin again below those that storage
 and nodes know already, and a holder of one of them is nobody's exclusive holder. So what was seen is put on disk
-before a grant is told to anybody, and a store that falls behind it is not believed: not
+before a grant is reported to anybody, and a store that falls behind it is not believed: not
 until it has caught up by counting on, but until somebody who knows what happened removes the file.
 """
 
@@ -27,7 +27,7 @@ class HighestTokens:
     def __init__(self, path: Path, cluster: str) -> None:
         self.path = path
         self.known: Mapping[str, int] = {}  # replaced, never changed: who holds it has what was known then
-        self.rollback_reason = ""  # the sentence that told that the store has forgotten grants
+        self.rollback_reason = ""  # the message that reported that the store has forgotten grants
         self._cluster = cluster
         self._saved: tuple[Mapping[str, int], str] = ({}, "")
         self._saving = asyncio.Lock()

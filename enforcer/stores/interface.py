@@ -12,23 +12,23 @@ The promises, which one conformance suite proves against every real engine:
 
 **The token rule.** A holder that wants only what it holds already, all of it under one token and in modes that cover
 the wanted ones, with the same extents and hand-over, gets that token again and nothing is written. In every other case
-all records of the set are written anew under one new token, the kept ones too: the token by which the caller knew them
-is then over, and ``Granted.leases`` tells the new one.
+all records of the set are rewritten under one new token, the kept ones too: the token by which the caller knew them
+is then over, and ``Granted.leases`` gives the new one.
 
 **A joint set** has the claims of several uses, each with its own facts. An external peer keeps one set of facts for a
 grant, so it gets these uses side by side. They then have several tokens, and a refusal can leave some of them granted.
 
-**When a grant is fresh.** ``Granted.fresh`` is false only if this very process was told the tokens of all records of
-the set before, and no other node could write since. After a restart the first grant is fresh although the records were
-ours all the time: the process before us may have died between its grant and the dropping of its caches, and nobody can
-tell. The same holds for a grant whose answer was lost.
+**When a grant is fresh.** ``Granted.fresh`` is false only if this very process has received the tokens of all records
+of the set before, and no other node could write since. After a restart the first grant is fresh although the records
+were ours all the time: the process before us may have died between its grant and the dropping of its caches, and nobody
+can tell. The same holds for a grant whose answer was lost.
 
 **Kubernetes promises less**, because it writes one object at a time. The daemon needs no more:
 
 - Tokens grow for each LUN, not over all of them. The daemon only compares the tokens of one resource.
-- A crash or a lost answer can leave half a set. Nobody was permitted to use it, and the daemon gives back every lease
+- A crash or a lost answer can leave half a set. Nobody was permitted to use it, and the daemon releases every lease
   of its own that nothing uses. Until then it may refuse another node.
-- ``last_grants`` tells only of LUNs that are held. A fresh grant drops the caches in any case.
+- ``last_grants`` covers only LUNs that are held. A fresh grant drops the caches in any case.
 - A node counts as live until this process has watched it for a whole ttl. That only delays a takeover.
 - A reader that was gone can lose its lease just after it has renewed again, and learns that at its next sweep. It
   writes nothing, and it cannot become a writer without asking the store.

@@ -19,7 +19,7 @@ from enforcer.model.lease import UNREPORTED, Claim, Holder, Lease
 from enforcer.model.lease_names import is_name
 from enforcer.stores.claims import excludes
 
-LAST_BOOT = "last_boot_id"  # a fact of an unheard node's lease: its boot as the copy knew it, or ""
+LAST_BOOT = "last_boot_id"  # a fact of the lease of a node that has not reported: its boot as the copy knew it, or ""
 
 
 @dataclass(frozen=True, slots=True)

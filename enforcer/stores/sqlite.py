@@ -148,7 +148,7 @@ class SqliteStore(RetiresNodes, CanBeFull):
             answer = await self._write(lambda db: self._acquire(db, claims, facts), budget_s)
         except EnforcerError as error:
             return Denied(LeaseStatus.UNKNOWN, str(error), remedy=error.hint)
-        if isinstance(answer, Granted):  # told only now that it is committed
+        if isinstance(answer, Granted):  # reported only now that it is committed
             self._known_tokens.update((lease.resource, answer.token) for lease in answer.leases)
         return answer
 

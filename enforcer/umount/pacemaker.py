@@ -22,7 +22,7 @@ from enforcer.umount.users.owners import OwnerKind
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
-_TIMEOUT_S = 30.0  # for each question; a plan may take longer than a mere look
+_TIMEOUT_S = 30.0  # for each question; a plan may take longer than a mere read
 
 
 class PacemakerPlanner:

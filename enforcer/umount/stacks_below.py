@@ -126,7 +126,7 @@ class StacksBelow:
         A line may be newer than its last scan.
         """
         lines = (self._site.line_of(os.fsdecode(mount.target)) for mount in self._below.mounts)
-        if line := next(filter(None, lines), None):  # one look is for all lines
+        if line := next(filter(None, lines), None):  # one scan serves all lines
             self._site.note(line)
 
     def carry_out(

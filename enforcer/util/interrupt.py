@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-INTERRUPTED = 128 + 2  # as the shell tells the end by SIGINT
+INTERRUPTED = 128 + 2  # as the shell reports the end by SIGINT
 
 try:
     import signal

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Answers from whole audit logs: what was stopped, who held what, what another policy would have said."""
+"""Analyses whole audit logs: refusals, holders of leases, and the verdicts of another policy."""

@@ -70,7 +70,7 @@ class ReadinessCollector:
         self._refused.update([line.rule or line.default for line in lines if line.effect == "refuse"])
         for line in [line for line in lines if line.effect == "would-refuse"]:
             cases = self._cases.setdefault(line.rule or line.default, {})
-            unit = line.caller.unit if line.caller.unit.endswith(".service") else ""  # scopes are named anew each time
+            unit = line.caller.unit if line.caller.unit.endswith(".service") else ""  # scopes get new names each time
             who = (line.node, line.kind, line.subject, line.caller.comm, unit)
             key = (*who, line.source, *((line.holder.node, line.holder.liveness) if line.holder else ()))
             case = cases.get(key) or cases.setdefault(

@@ -182,7 +182,7 @@ class Replayer:
         numbered: bool,
         unproven: bool,
     ) -> Decision:
-        """Decide as ``workflow/requests/policy_stage.py`` does, or without a ``kind`` as the guard does."""
+        """Decide as ``daemon/requests/stages/policy_stage.py`` does, or without a ``kind`` as the guard does."""
         caller = Caller(0, 0, *caller_fields)
         dev = _DUMMY_DEV if numbered else None
         intent = Intent(0, UseKind(kind or "mount"), caller, *mount, dev=dev, source_cut=judged.source_cut)

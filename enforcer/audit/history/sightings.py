@@ -23,7 +23,7 @@ from enforcer.model.lease_names import PREFIX
 from enforcer.util.plural import counted
 
 PERMITTED, RELEASED, LOST, SEEN = range(4)  # how a span is known
-ANY_MODE = "?"  # the record does not tell whether the lease is shared
+ANY_MODE = "?"  # the record does not show whether the lease is shared
 _SHARED = ("gfs2", "ocfs2")
 _TOKEN_MASK = (1 << 53) - 1  # what a float holds exactly
 
@@ -64,13 +64,13 @@ class LeaseSightings:
         def numbers() -> array[float]:
             return array("d")
 
-        # (resource, holder, its boot, mode, who tells) -> token, how, from, to; token, how ...
+        # (resource, holder, its boot, mode, who reports it) -> token, how, from, to; token, how ...
         self.spans: defaultdict[tuple[str, str, str, str, str], array[float]] = defaultdict(numbers)
         self.refusals: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # by resource and node
         self.would_refuse: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # the same, in mode audit
         self.let_through: defaultdict[tuple[str, str, str], array[float]] = defaultdict(numbers)  # and by holder
         self.conflicts: list[TimedNote] = []
-        # A conflict is over; without a resource: a new daemon looks for them anew.
+        # A conflict is over; without a resource: a new daemon scans for them again.
         self.conflict_ends: list[TimedNote] = []
         self.fenced: dict[str, TimedNote] = {}  # by boot id
         self.cut: defaultdict[str, array[float]] = defaultdict(numbers)  # by boot id: when it has cut itself off

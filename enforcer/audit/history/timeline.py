@@ -91,7 +91,7 @@ class Timeline:
     luns: list[LunTimeline] = field(default_factory=list)
     gaps: list[TimelineEvent] = field(default_factory=list)
     clocks: list[ClockSkew] = field(default_factory=list)
-    without_log: list[str] = field(default_factory=list)  # holders of whom only other nodes' logs tell
+    without_log: list[str] = field(default_factory=list)  # holders that appear only in other nodes' logs
     mount_points: dict[str, str] = field(default_factory=dict)  # by resource
 
 

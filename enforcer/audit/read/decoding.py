@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Decodes blocks of a log into dataclasses that have only some keys of a record, such as ``Line``.
 
-msgspec decodes them if that is installed. A line that msgspec refuses is read as a ``Record`` is: a missing or mistyped
-value is an empty one. **Strings are not escaped.**
+msgspec decodes them if that is installed. A line that msgspec refuses is read as an ``AuditRecord`` is: a missing or
+mistyped value is an empty one. **Strings are not escaped.**
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from enforcer.util.errors import PrerequisiteMissing
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-MAGIC_BYTES: Final = 16  # bytes that tell the packer
+MAGIC_BYTES: Final = 16  # bytes that identify the compressor
 _IN, _OUT = 16 * 1024, 64 * 1024
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A reduced record for scans of whole logs: only the needed keys, decoded in one step.
 
-It is ten times quicker to make than a ``Record``, and its fields have the same names. **Its strings are not escaped.**
-``decoding`` makes it.
+It is ten times quicker to make than an ``AuditRecord``, and its fields have the same names. **Its strings are not
+escaped.** ``decoding`` makes it.
 """
 
 from __future__ import annotations

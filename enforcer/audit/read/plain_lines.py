@@ -2,7 +2,7 @@
 """Makes the ``AuditRecord`` of a plain line quickly, if msgspec is installed.
 
 A line is plain if ``AuditRecord.parse`` would change nothing in it: each value has its type, and each text is short,
-printable ASCII. Nearly all lines are. msgspec checks that, and any doubt leaves the line to ``AuditRecord.parse``.
+printable ASCII. Nearly all lines are. msgspec checks that, and an uncertain line is left to ``AuditRecord.parse``.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ What the chain cannot show: that lines were cut off at the end, or that a whole 
 these there are the journal's copies of the hashes, and the next file of a rotation, which begins with the
 hash of this one's end.
 
-Every line has to be hashed and parsed, since a damaged one shows only so. Of what it holds, little is looked at.
+Every line has to be hashed and parsed, since a damaged one shows only so. Of what it holds, little is examined.
 """
 
 from __future__ import annotations

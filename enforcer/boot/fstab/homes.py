@@ -28,7 +28,7 @@ class HomeNote(NamedTuple):
     starts: bool = False  # udev would start it, and no line does
     manager: str = ""  # the program that starts it instead
     users: tuple[str, ...] = ()  # services that were seen using it
-    missed: bool = False  # a boot has waited for its disks in vain
+    missed: bool = False  # a boot has timed out waiting for its disks
 
 
 def read(root: Path) -> dict[str, HomeNote]:

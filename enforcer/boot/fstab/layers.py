@@ -30,7 +30,7 @@ LayersByDevice = Mapping[str, tuple[HeldLayer, ...]]  # the lowest layer first
 
 
 def read_file(root: Path) -> dict[str, Any]:
-    """Read the daemon's file. If it is damaged, the daemon learns anew what it can see."""
+    """Read the daemon's file. If it is damaged, the daemon relearns what it can see."""
     try:
         return dict(json.loads((root / FILE).read_bytes()))
     except (OSError, ValueError, TypeError):

@@ -195,7 +195,7 @@ def unit_name(path: str) -> str:
 def parse(data: bytes, resolve: Callable[[str], str] = os.path.realpath) -> Iterator[BootLine]:
     """Yield the lines in their order. Any bytes may be given. ``resolve`` follows the links in a mount point."""
     for number, fields, (source, target, fstype, options, _, passno) in fstab.parse_as_systemd(data):
-        # systemd names the unit after the place that a link leads to. A look at a server's directory may hang.
+        # systemd names the unit after the place that a link leads to. Reading a server's directory may hang.
         if target.startswith("/"):
             remote = ":/" in source or source.startswith("//") or fstype.startswith("fuse")
             target = _normalize(target if remote and "enforcer" not in options else resolve(target))

@@ -147,7 +147,7 @@ def _bar_lines(lines: Sequence[BootLine], early: Path, prefix: str, switch: str)
 
 def bar_pools(etc: Path, early: Path, unless: str) -> list[str]:
     """Bar ``enforcer-zfs-import@``, and list its enabled instances."""
-    # The unit's own conditions would skip it before the assertion is looked at.
+    # The unit's own conditions would skip it before the assertion is checked.
     drop_in(early, "enforcer-zfs-import@.service", "barred", "[Unit]", "ConditionKernelCommandLine=", f"Assert{unless}")
     links = sorted(etc.glob("systemd/system/remote-fs.target.wants/enforcer-zfs-import@*.service"))
     for link in links:

@@ -210,7 +210,7 @@ class ImageChecker:
         return ""
 
     def build_command(self, image: BootImage, contents: ImageContents, into: Path) -> list[str]:
-        """Return the command that builds an image anew in another file. It is empty if none is known.
+        """Return the command that rebuilds an image in another file. It is empty if none is known.
 
         Where the tool that has made the image is unknown or gone, the installed one takes its place.
         """

@@ -49,7 +49,7 @@ class LineLayers:
             if device and (below := self._running_layers(device, path)) is not None:
                 found[path] = () if any(each.kind == CRYPT for each in below) else below
             elif named := tuple(self._layers_by_name(path)):
-                old = before.get(path, ())  # the name tells nothing of the layers below
+                old = before.get(path, ())  # the name does not reveal the layers below
                 found[path] = (*old[:-1], *named) if old and old[-1][:2] == named[-1][:2] else named
             elif path in before:
                 found[path] = before[path]

@@ -58,7 +58,7 @@ class HoldMemory(NamedTuple):
 
 
 def parse_memory(stored: Mapping[str, Any]) -> HoldMemory:
-    """Read what ``HoldMemory.as_json`` has written. If that is damaged, the daemon learns anew what it can see."""
+    """Read what ``HoldMemory.as_json`` has written. If that is damaged, the daemon relearns what it can see."""
 
     def words(found: Iterable[object]) -> tuple[str, ...]:
         return tuple(map(str, found))

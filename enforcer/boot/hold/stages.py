@@ -32,7 +32,7 @@ _DRACUT = ("lib/dracut-lib.sh", "usr/lib/dracut-lib.sh")
 _FILE = r"\w[\w.+-]*"
 _MULTIPATH = r"\d\d-multipath\.rules"
 _SCRIPTS = ("scripts/*/*", "lib/dracut/hooks/*/*", "usr/lib/dracut/hooks/*/*", "var/lib/dracut/hooks/*/*")
-#: The paths that ``of_root`` reads in an initramfs.
+#: The paths that ``read_stage`` reads in an initramfs.
 FILES = (
     rf"(etc|lib|usr/lib)/udev/rules\.d/(6{_FILE}|{_MULTIPATH})|etc/(mdadm/)?mdadm\.conf(\.d/{_FILE})?"
     rf"|etc/cmdline\.d/{_FILE}|etc/lvm/(lvm[\w.+-]*\.conf|devices/system\.devices)|{'|'.join(_DRACUT)}"

@@ -75,7 +75,7 @@ class HoldSurvey:
 
         ``own_paths`` are devices that the system needs. ``with_audit`` treats mode audit as enforce.
         """
-        # The daemon may not have heard yet that a device has gone. It would replace what is remembered of it.
+        # The daemon may not know yet that a device has gone. It would replace what is remembered of it.
         devices = {dev: each for dev, each in devices.items() if os.access(sysfs.link_of(root, dev), os.F_OK)}
         self.root, self.policy, self.devices = root, policy, devices
         self._with_audit, self.unheld = with_audit, unheld

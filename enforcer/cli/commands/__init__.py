@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One module for each verb, and what each of them must offer. What may follow a verb says enforcer.cli.arguments."""
+"""One module for each verb, and what each of them must offer. Their arguments are in enforcer.cli.arguments."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from enforcer.util.errors import Exit
 from enforcer.util.json_fields import number, text
 from enforcer.util.plural import counted
 
-DAEMON_TIMEOUT_S = 40.0  # enforcerd may have to look at all processes
+DAEMON_TIMEOUT_S = 40.0  # enforcerd may have to scan all processes
 
 
 def run(options: Namespace, output: Output) -> int:

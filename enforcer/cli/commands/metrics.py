@@ -75,7 +75,7 @@ def _samples(client: ControlClient) -> Iterator[Sample]:
     try:
         on_kubernetes = text(mapping(status, "store"), "kind") == "kubernetes"  # which cannot list all for each node
         who = client.ask("who", {"nearby": True} if on_kubernetes else {})
-    except NotRunning:  # it waits for its store, as store_reachable tells
+    except NotRunning:  # it waits for its store, as store_reachable shows
         return
     if not text(who, "trouble"):
         leases = mappings(who, "leases")

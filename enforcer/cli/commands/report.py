@@ -75,7 +75,7 @@ def _collect(options: Namespace, output: Output) -> list[ReportPart]:
     documents = _read_toml(config)
     try:
         paths = settings.load(options.config, fencing=False).paths
-    except EnforcerError:  # the part "settings" tells it
+    except EnforcerError:  # the part "settings" reports it
         paths = settings.PathSettings()
     policies = [each for place in paths.policy_dirs for file in _policy_files(Path(place)) for each in _read_toml(file)]
     redaction = Redactor([*documents, *policies], map(_password, documents))

@@ -103,7 +103,7 @@ def _show(data: Mapping[str, object], output: Output, config: Path | None) -> No
     narrow_table.draw(output, [narrow_table.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
     output.line()
     lun, eviction = text(data, "lun"), text(data, "eviction")
-    if eviction in _EVICTIONS:  # an older daemon does not tell
+    if eviction in _EVICTIONS:  # an older daemon does not report it
         output.line(f"This node evicts by {_EVICTIONS[eviction]}: {text(data, 'eviction_reason', 1024)}.")
     if data.get("fit") is not True:
         output.line(f"No reservation can be promised on {lun}.")

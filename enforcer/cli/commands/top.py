@@ -21,7 +21,7 @@ from enforcer.util.errors import EnforcerError, Exit, UsageError
 from enforcer.util.escape import for_terminal
 
 REFRESH_INTERVAL_S = 1.0
-_PAUSE_FACTOR = 10  # times as long as a look took: on a large site, the daemon is asked less often
+_PAUSE_FACTOR = 10  # times as long as a refresh took: on a large site, the daemon is asked less often
 _KEY_TIMEOUT_MS = 250
 
 

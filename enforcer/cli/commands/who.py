@@ -18,7 +18,7 @@ from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 from enforcer.util.plural import counted
 
-DISK_READ_TIMEOUT_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
+DISK_READ_TIMEOUT_S = 25.0  # enforcerd reads disks for up to a dozen seconds
 
 
 def run(options: Namespace, output: Output) -> int:

@@ -20,7 +20,7 @@ _UNCERTAIN_REMEDY = "make sure that no rule enforces on a disk that all nodes wr
 
 
 def check(config: Path | None, socket: Path) -> list[DoctorCheck]:
-    """Check the policy against this node's disks. The list is empty if all is well."""
+    """Check the policy against this node's disks. The list is empty if there is no problem."""
     try:
         policy = parse.load(settings.load(config).paths.policy_dirs)
     except (EnforcerError, OSError):

@@ -115,7 +115,7 @@ def _check_pinned_gate(pins: Path) -> list[DoctorCheck]:
     try:
         names = program.misplaced_programs(pins)
     except (EnforcerError, OSError):
-        return []  # only root may look
+        return []  # only root may read it
     sentence = f"the host's root control group lacks {' and '.join(names)}, so some processes are not guarded"
     return [DoctorCheck("pinned gate", False, sentence, "restart enforcerd on the host")] if names else []
 

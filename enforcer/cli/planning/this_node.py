@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from enforcer.settings import Settings
 
 DAEMON_TIMEOUT_S = 5.0  # for the daemon, which may wait for its store
-_PACEMAKER_EXTRA_S = 8.0  # more for its status: a look at Pacemaker that is under way, and a new one
+_PACEMAKER_EXTRA_S = 8.0  # more for its status: a read of Pacemaker that is under way, and a new one
 
 SeenBy = Mapping[str, frozenset[str]]  # LUN -> the other nodes that see it
 
@@ -38,7 +38,7 @@ class NodeSnapshot:
     root: Path = Path("/")  # where /dev, /etc, /proc and /sys are
     conflicts: SeenBy = field(default_factory=dict)  # resource -> the nodes that use it at once now, if they are known
     pacemaker: bool = False  # the daemon asks Pacemaker
-    answered: bool = False  # the daemon has told all this, so nothing is from its file or left out
+    answered: bool = False  # the daemon has reported all this, so nothing is from its file or left out
     _used: frozenset[ResourceId] = frozenset()
     _settings: Settings | None = None
     starts_daemon: bool = False  # one will have run with the policy before the next boot

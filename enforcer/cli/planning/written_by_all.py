@@ -64,7 +64,7 @@ class MultiWriterDisk:
 
     device: Device
     program: str  # empty if an administrator has named the disk
-    proof: str = ""  # the place in this host's settings, or what its program does; empty if only a header tells
+    proof: str = ""  # the place in this host's settings, or what its program does; empty if only a header shows it
     warning: str = ""  # why those settings may be outdated
 
     @property

@@ -31,7 +31,7 @@ _KEEPER = "enforcer-keeper"
 _WATCHDOGS = Path("/sys/class/watchdog")
 _REBOOT_HINT = "move this node's work away, then: systemctl reboot"
 _POLL_S = 0.5
-_EXTRA_WAIT_S = 30.0  # beyond the ttl, which a new leader of etcd begins anew
+_EXTRA_WAIT_S = 30.0  # beyond the ttl, which a new leader of etcd restarts
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -43,7 +43,7 @@ def run(options: Namespace, output: Output) -> int:
     config = without_terms(settings.load(options.config))
     status = client.ask("status")
     _check_files(status)
-    before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 tells the ttl of its file
+    before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 reports the ttl of its file
     if before_s == _wanted_ttl_s(config, run_dir):
         ttl_s = before_s
         message = f"nothing to do: the session already has a ttl of {ttl_s:g} s"
@@ -142,7 +142,7 @@ def _wait_for_expiry(client: ControlClient, run_dir: Path, timeout_s: float) -> 
 
     if is_locked(run_dir / "keeper.lock"):
         raise EnforcerError("a keeper runs that systemd has not started", hint="end it, and try again")
-    # Without this file the daemon grants nothing. A grant that was under way shows in the next looks, long before the
+    # Without this file the daemon grants nothing. A grant that was under way shows in the next reads, long before the
     # deadline, and the keeper then goes on with the old session.
     (run_dir / "session.json").unlink(missing_ok=True)
     _wait(lambda: _has_no_session(client), timeout_s, "the old session has not ended")

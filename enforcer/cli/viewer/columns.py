@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The columns that a table or a CSV file can show. All texts are escaped, as in a ``Record``."""
+"""The columns that a table or a CSV file can show. All texts are escaped, as in an ``AuditRecord``."""
 
 from __future__ import annotations
 

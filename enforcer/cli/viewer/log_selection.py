@@ -234,7 +234,7 @@ def _mounted_at(mask: str, log: Path) -> Iterator[str]:
     mounts = reader.ALL.by_names(lambda record: (record.target,), mask.rstrip("/") or mask)
     mounts = mounts.with_filter(lambda record: record.kind in ("mount", "mounted") and bool(_resources(record)))
     limit = None if re.search(r"[*?[]", mask) else 1
-    with contextlib.suppress(EnforcerError):  # the reading for the answer meets the same trouble, and names it
+    with contextlib.suppress(EnforcerError):  # the reading for the answer meets the same error, and names it
         for record in islice(LogReader().newest_first(log, mounts, limit), limit):
             yield from _resources(record)
 

@@ -46,7 +46,7 @@ class MountPointFiller:
         since = oldest.when if self._read_from is None else None
         self._read_from = oldest.time if since else ""
         for log in self._logs:
-            with contextlib.suppress(EnforcerError):  # the reading for the answer names the same trouble
+            with contextlib.suppress(EnforcerError):  # the reading for the answer names the same error
                 if not is_pipe(log):
                     self._remember(LogReader().oldest_first(log, _NOTES.not_before(since) if since else _NOTES))
 

@@ -135,7 +135,7 @@ class ClockSkewFinder:
 
     def __init__(self) -> None:
         self._ahead: dict[tuple[str, str], float] = {}
-        self._ends: dict[str, tuple[int, float]] = {}  # by resource: the token that was last given back, and when
+        self._ends: dict[str, tuple[int, float]] = {}  # by resource: the token that was last released, and when
 
     def watch(self, records: Iterable[AuditRecord]) -> Iterator[AuditRecord]:
         """Pass the records through, and note clock differences.

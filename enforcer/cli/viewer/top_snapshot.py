@@ -55,7 +55,7 @@ class TopSnapshot:
     refusals: list[AuditRecord] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unread: list[str] = field(default_factory=list)  # what may hide a later refusal
-    findings: list[str] = field(default_factory=list)  # they tell all that ``warnings`` do
+    findings: list[str] = field(default_factory=list)  # they report all that ``warnings`` do
     doubt: str = ""  # why ``rows`` may lack leases
 
 

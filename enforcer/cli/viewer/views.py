@@ -247,7 +247,7 @@ def _objections(
     try:
         policy = parse.load(settings.load(fencing=False).paths.policy_dirs)
     except (EnforcerError, OSError):
-        policy = None  # then the log alone tells which disks a rule has
+        policy = None  # then the log alone shows which disks a rule has
     for rule in rules:
         own = policy if policy and (policy.rule(rule) or rule in view_blocks.DEFAULTS) else None
         against = objections.against_logged_rule(own, node, rule, trials.judged_by(rule), trials.conflicts)

@@ -84,7 +84,7 @@ class Dlm:
 
 
 def status_problem(text: str) -> ClusterStackState | None:
-    """Return the problem that the output of ``dlm_tool status`` shows; None if all is well."""
+    """Return the problem that the output of ``dlm_tool status`` shows; None if there is none."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     if not lines or not lines[0].startswith("cluster "):
         return ClusterStackState("dlm_controld does not answer", "systemctl status dlm")

@@ -53,15 +53,15 @@ from enforcer.util.plural import counted
 log = logging.getLogger(__name__)
 
 TIMEOUT_S = 4.0  # for one program, or longer if somebody can wait longer
-_KEPT_S = 15.0  # for so long, one look serves the further requests of the same start
-_RECENT_S = 4.0  # from its beginning: for so long, the look for an opinion can also prove a fencing
+_KEPT_S = 15.0  # for so long, one read serves the further requests of the same start
+_RECENT_S = 4.0  # from its beginning: for so long, the read for an opinion can also prove a fencing
 _POLL_S = 0.2
 MAX_BYTES = 16 << 20
 SEARCH_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 STATE = ("crm_mon", "--one-shot", "--inactive", "--fence-history=2", "--output-as=xml")
 CONFIGURATION = ("cibadmin", "--query", "--scope", "configuration")
 
-#: What one look brings.
+#: The result of one read.
 PacemakerSnapshot = tuple[Votes, ClusterState, CibConfiguration, FenceDevices]
 
 
@@ -94,16 +94,16 @@ class PacemakerView:
         self._named = named
         self._last: PacemakerSnapshot | None = None
         self._last_began_s = 0.0  # boot clock
-        # By agent, with the time of the look.
+        # By agent, with the time of the read.
         self._start_snapshots: dict[tuple[int, PacemakerCaller], tuple[float, PacemakerSnapshot]] = {}
         self._published = PublishedUses(NodeAttribute(SEARCH_PATH))
         self._leftovers = leftover_notes.LeftoverWait(NodeAttribute(SEARCH_PATH, name=leftover_notes.NAME))
         self._locate, self._lease_store, self._group_of = locate, lease_store, group_of
         self._corosync, self._power_agents = Corosync(changed), tuple(power_agents)
-        self._devices_before: FenceDevices | None = None  # when fencings were told the last time
+        self._devices_before: FenceDevices | None = None  # when fencings were last reported
         self._running: asyncio.Task[PacemakerSnapshot] | None = None
         self._next: asyncio.Task[PacemakerSnapshot] | None = None
-        self._until_s = 0.0  # clock of the loop: so long somebody can wait for the next look
+        self._until_s = 0.0  # clock of the loop: so long somebody can wait for the next read
 
     async def close(self) -> None:
         for task in (self._running, self._next):
@@ -169,7 +169,7 @@ class PacemakerView:
         opinion = Opinion(OpinionKind.NO_OBJECTION, "")
         if requester.action in STOPS or use.tool is StorageTool.LVM:
             return opinion
-        if requester.action in STARTS:  # its look tells which other nodes are online
+        if requester.action in STARTS:  # its read shows which other nodes are online
             return await self._judge_new_use(replace(use, budget_s=min(use.budget_s, TIMEOUT_S)), requester)
         if self._last is not None:
             opinion = await self._judge(self._last, use, requester)
@@ -276,7 +276,7 @@ class PacemakerView:
     async def _read_after(self, before: asyncio.Task[PacemakerSnapshot] | None) -> PacemakerSnapshot:
         if before is not None and not before.done():
             await asyncio.wait({before})
-        self._running, self._next = self._next, None  # who comes from here on shares the look after this one
+        self._running, self._next = self._next, None  # later callers share the read after this one
         until_s, self._until_s = self._until_s, 0.0
         clock, began_s = asyncio.get_running_loop().time, boot_ns() / 1e9
         with request_clock.running(until_s - clock()):  # that of the caller who can wait longest

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 CLUSTER_FILESYSTEMS = frozenset({"gfs2", "ocfs2"})
 
-#: They look at disks or reserve them, mostly in a clone on every node. What they name is in use by others, if at all.
+#: They check disks or reserve them, mostly in a clone on every node. What they name is in use by others, if at all.
 OBSERVERS = frozenset({"HealthSMART", "SysInfo", "mpathpersist", "sg_persist", "storage-mon"})
 
 _CONSUMERS = frozenset({"Filesystem", "crypt", "iSCSILogicalUnit", "nvmet-namespace"})

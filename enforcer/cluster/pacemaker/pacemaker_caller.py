@@ -6,7 +6,7 @@ of whoever asks at that moment. The tree of processes says it of this one: pacem
 gives it the resource's name in its environment, and the action as its last argument (lib/services/services_linux.c and
 services_ocf.c of Pacemaker 2.1.5 and 3.0.0). A program that an agent leaves behind is no longer below it.
 
-What systemd or a daemon of its own does for the cluster cannot be told in this way: there the state has to do.
+What systemd or a daemon of its own does for the cluster cannot be recognised in this way: there the state has to do.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class ManagedResource:
     volume_groups: tuple[str, ...] = ()
     shareable: bool = False  # its clones may be active together
     volumes: tuple[str, ...] = ()  # "group/volume", if it uses nothing else of its groups
-    consumed: tuple[str, ...] = field(default=(), compare=False)  # these three are those of ``pacemaker_agents.Used``
+    consumed: tuple[str, ...] = field(default=(), compare=False)  # these three are those of ``AgentDevices``
     locked: bool = field(default=False, compare=False)
     kernel_opens: bool = field(default=False, compare=False)
     agent: str = field(default="", compare=False)

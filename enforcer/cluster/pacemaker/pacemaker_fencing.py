@@ -10,7 +10,7 @@ in daemons/fenced/fenced_remote.c). So one device that switches off is enough th
 
 - close a port of a switch or take away a registration: fence_scsi, fence_mpath, fence_brocade, fence_cisco_mds,
   fence_ifmib, fence_sanbox2, fence_aws_vpc_net (most have ``<action name="on" automatic="1"/>`` in their metadata)
-- only write something down or look at something: fence_compute, fence_evacuate, fence_dummy, fence_heuristics_ping,
+- only record or check something: fence_compute, fence_evacuate, fence_dummy, fence_heuristics_ping,
   fence_crosslink
 - end a container, whose kernel runs on: fence_docker
 """
@@ -37,7 +37,7 @@ AGENTS = frozenset(
     {
         *(f"fence_{name}" for name in _FENCE_AGENTS.split()),
         *(f"external/{name}" for name in _CLUSTER_GLUE.split()),
-        "fence_kdump",  # switches nothing off, but hears from the kernel that was started after the node's own crashed
+        "fence_kdump",  # switches nothing off, but listens for the kernel that was started after the node's own crashed
     }
 )
 #: The node resets itself. That is certain only with a watchdog, and then Pacemaker sets ``have-watchdog``.

@@ -130,7 +130,7 @@ def _judge_agent(context: ClusterContext, me: PacemakerNode, found: Sequence[Res
         return _vouches(own, "is starting here by the cluster")
     if own is not None and caller.action not in STOPS and me.name in own.nodes:
         return _vouches(own, "is active here, and its own agent asks")
-    if caller.by_hand or caller.resource:  # known, and not the agent that the role tells of
+    if caller.by_hand or caller.resource:  # known, and not the agent that the role refers to
         return None
     beginning = (match.instance for match in found if match.exact and match.instance.role in STARTING_ROLES)
     at_work = next((instance for instance in beginning if me.name in instance.nodes), None)

@@ -4,7 +4,7 @@
 The traps that it knows (each was seen, and each is a test):
 
 - A node that was lost reads ``online=false unclean=false`` where stonith is off, and what ran on it ``Stopped``, while
-  it may have everything mounted still. ``expected_up`` tells it from one that left in good order or was fenced.
+  it may have everything mounted still. ``expected_up`` distinguishes it from one that left in good order or was fenced.
 - Two nodes are quorate on both sides of a cut. So without stonith both must be there.
 - Without stonith, or without startup-fencing, a node that nobody has seen since the others started reads like one that
   was shut down. A lease store still has its leases; without one, all nodes must be there.

@@ -20,7 +20,7 @@ from enforcer.model.deadlines import ROUND_S
 from enforcer.util.clock import boot_ns
 
 _TIMEOUT_S = 4.0
-_PUBLISH_DELAY_S = 2 * ROUND_S  # another node tells within this time that a use has ended
+_PUBLISH_DELAY_S = 2 * ROUND_S  # another node publishes within this time that a use has ended
 _FORGET_S = 15.0  # after the last request of a start
 
 
@@ -35,7 +35,7 @@ class _PendingStart:
     began_s: float
     asked_s: float = 0.0
     uses: UsesByNode = field(default_factory=dict)
-    clear_in: ClusterState | None = None  # ``uses`` were read after this look, and were not in the way
+    clear_in: ClusterState | None = None  # ``uses`` were read after this read of Pacemaker, and did not block
 
 
 class PublishedUses:
@@ -69,7 +69,7 @@ class PublishedUses:
         remedy = (
             f"end that use on {node}, which enforcer uses shows; then: crm_resource --resource {resource} --cleanup"
         )
-        # If the value has vanished, only a new look at Pacemaker can tell whether its node has left in good order.
+        # If the value has vanished, only a new read of Pacemaker can show whether its node has left in good order.
         kind = (
             TransientObjection
             if now_s - start.began_s < _PUBLISH_DELAY_S and uses_elsewhere.find_other_user(picture, use, fresh)

@@ -134,7 +134,7 @@ def _with_start(running: list[ResourceInstance], name: str, node: str) -> list[R
 
 
 def _without_node(context: ClusterContext, node: str) -> ClusterContext:
-    """Take a node away. Pacemaker starts nothing without a quorum, unless it is told to ignore that."""
+    """Take a node away. Pacemaker starts nothing without a quorum, unless it is configured to ignore that."""
     state, votes = context.state, context.votes
     total = votes.total - any(each.name == node and each.id.isdigit() for each in state.members)  # not a remote node
     quorate = votes.two_node or 2 * total > votes.expected or not ignores_quorum(state)

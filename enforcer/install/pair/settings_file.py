@@ -129,7 +129,7 @@ def _edited(text: str, changes: Values) -> str | None:
         text += "\n"
     try:
         for (section, key), value in changes.items():
-            document = tomlkit.parse(text)  # anew, because tomlkit loses count of the commas in a changed inline table
+            document = tomlkit.parse(text)  # again, because tomlkit loses count of the commas in a changed inline table
             if section not in document:
                 document[section] = tomlkit.table()
             elif _is_only_implied(document, section):  # tomlkit would give it the comment of the table below it

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 NO_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
-QUIET_S = 600.0  # a filesystem that has not failed for so long is reported anew
+QUIET_S = 600.0  # a filesystem that has not failed for so long is reported again
 RETRY_S = 1.0
 _FILES, _BYTES = 12, 16 << 10  # more than any start needs
 

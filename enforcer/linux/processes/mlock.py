@@ -29,7 +29,7 @@ def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
         _avoid_huge_pages(libc)
     if hasattr(libc, "malloc_trim"):  # only glibc has it
         libc.mallopt(_M_ARENA_MAX, 1)  # later threads share the heaps: what one frees in its own would stay locked
-        libc.malloc_trim(0)  # what the start has freed could not be given back later
+        libc.malloc_trim(0)  # what the start has freed could not be released later
     if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if as_used else 0)):
         log.warning("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
     elif as_used:

@@ -22,10 +22,10 @@ from pathlib import Path
 from enforcer.linux.processes import process
 
 log = logging.getLogger(__name__)
-# As in the units. Keeper and revoker must get their turn beside a daemon that loops.
+# As in the units. Keeper and revoker must get CPU time beside a daemon that loops.
 NICE = {"enforcerd": -10, "enforcer-keeper": -15, "enforcer-revoker": -15}
 _DEFAULT_WEIGHT = "100"  # Documentation/admin-guide/cgroup-v2.rst
-_raised_to = 0  # the nice value of this process, if go_first() has found or made it negative
+_raised_to = 0  # the nice value of this process, if raise_priority() has found or made it negative
 
 
 def raise_priority(program: str) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a node publishes of a disk's content, so that another can find out if it has the same disk.
+"""Published facts about a disk's content, by which another node finds out if it has the same disk.
 
 Each disk is one entry (``disk_facts.py``), with the fields of :class:`DiskContent` between colons. A later version may
 add fields. Nodes that find that they share a disk give it a *content name*, such as ``content-5e0c41d2a9b37f60``.
@@ -39,7 +39,7 @@ class DiskContent(NamedTuple):
     same: tuple[str, ...] = ()  # the states of the disks that it has found to be this one, until they have its name
     world_wide: bool = False  # its hardware's name is a WWN or the like, which no two disks share and no disk has twice
     claimed: bool = False  # its node may use it without the lease of a content name
-    used: bool = False  # only told while that matters to a comparison
+    used: bool = False  # only published while that matters to a comparison
     followed: bool = False  # its node has seen another one write to it, so it is no untouched copy
     of_boot: bool = False  # the claim ends with this boot of its node, and so with a fencing
     copies: tuple[str, ...] = ()  # with a name: the disks of silent nodes that it has proven copies

@@ -136,7 +136,7 @@ class Device:
     problem: str = ""  # why it could not be resolved; such a device is denied, by name
     in_use: str = ""  # used on this node before enforcement began ("mounted at /srv"), or empty
     named_by: str = ""  # what its LUN's name was made from ("page 83h"), for people
-    unidentified: str = ""  # why its name does not tell it from all other disks, or is this node's own
+    unidentified: str = ""  # why its name does not distinguish it from all other disks, or is this node's own
     former: tuple[ResourceId, ...] = ()  # what a node takes for a use of it that calls it otherwise
     twins: tuple[tuple[str, str], ...] = ()  # a LUN's given name, and its hardware's; ``resources`` have both
     model: str = ""  # of a disk, as it reports it
@@ -149,7 +149,7 @@ class Device:
     )
     extents: tuple[tuple[ResourceId, Extents], ...] = ()  # of those resources that are partitions or volumes
     lun_unknown: bool = False  # it lies on a LUN whose disks have gone, and which ``resources`` may lack
-    transports: frozenset[str] = frozenset()  # of all disks that it lies on; ``attached_by`` tells only one
+    transports: frozenset[str] = frozenset()  # of all disks that it lies on; ``attached_by`` names only one
     lacks_disk: bool = False  # its only problem is that a disk below it has vanished
     used_by_mount: bool = False  # the use of ``in_use`` is a mount
     used_read_only: bool = False  # and that mount cannot write

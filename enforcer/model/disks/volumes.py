@@ -15,7 +15,7 @@ from enforcer.model.disks.resource import Device, ResourceId
 
 VOLUME, METADATA, CHANGE = "lv-", "vg", "change"
 WISHES = "wishes"  # in the place of a LUN; the name of a real one has a dash
-AWAITED = "awaited"  # a wish's fact: the lease that a caller waits for. Its holder gives that back first.
+AWAITED = "awaited"  # a wish's fact: the lease that a caller waits for. Its holder releases that first.
 
 
 def child_resource(whole: ResourceId, *parts: str) -> ResourceId:

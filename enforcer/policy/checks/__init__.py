@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds mistakes in a policy, and runs its test cases."""
+"""Finds errors in a policy, and runs its test cases."""

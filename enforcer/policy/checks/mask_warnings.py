@@ -179,7 +179,7 @@ def _check_unit(glob: str) -> MaskProblem | None:
 def _check_exe(glob: str) -> MaskProblem | None:
     if re.search(r"\s--?\w", glob):
         return "exe is the program without its arguments", "Remove them"
-    # Only these links are looked at: any other path may lie on a server that hangs.
+    # Only these links are read: any other path may lie on a server that hangs.
     if (top := re.match(r"/(?:s?bin|lib|lib64)(?=/)", glob)) and Path(top[0]).is_symlink():
         real = f"{Path(top[0]).resolve()}{glob[top.end() :]}"
         return f"{top[0]} is a link on this node, and the kernel reports the real path", f'Write "{real}"'

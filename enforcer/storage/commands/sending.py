@@ -20,7 +20,7 @@ from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.paths import NoPath
 
 COMMAND_MS = 30_000  # as for the kernel's own commands: a time-out starts the error handling of the whole adapter
-TRIES = 8  # each unit attention is told once, and several may wait
+TRIES = 8  # each unit attention is reported once, and several may wait
 NO_PASSTHROUGH_ERRNOS = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP})  # by a driver without such commands
 _SG_IO = 0x2285  # include/scsi/sg.h
 _TO_DEVICE, _FROM_DEVICE = -2, -3  # SG_DXFER_TO_DEV, SG_DXFER_FROM_DEV

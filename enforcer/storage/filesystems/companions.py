@@ -2,7 +2,7 @@
 """Finds the other block devices that one mount opens.
 
 The mount names one device. The kernel opens more of them by itself, and replays a log onto them before anybody can
-look: all must be leased as one set, or none. What it opens is read where the kernel reads it:
+check: all must be leased as one set, or none. What it opens is read where the kernel reads it:
 
 =================  ==========================================================================================
 ext2, ext3, ext4   external journal: ext4_open_journal, ext4_get_journal_blkdev in fs/ext4/super.c
@@ -14,7 +14,7 @@ reiserfs           ``jdev=`` or the number in the superblock: journal_init_dev i
 =================  ==========================================================================================
 
 A device that holds no such superblock has no companions and no problem: the kernel refuses that mount by itself, and
-tells better why. What is found can be one device too many; if it is one too few, the guard in the kernel refuses the
+explains better why. What is found can be one device too many; if it is one too few, the guard in the kernel refuses the
 exact device number that nobody leased.
 
 Not resolved, so such a mount is denied or fails: seeds of a btrfs (their fsid stands in its chunk tree; the number of

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The option string of a mount, as filesystems read it.
 
-It comes from the caller: any bytes, perhaps cut. A value with a comma in it cannot be told from two options. A quoted
-security context falls apart likewise, but the kernel's security modules take it out before a filesystem looks, and
-no piece of it has a name that a filesystem knows, unless the caller wants to fool himself.
+It comes from the caller: any bytes, perhaps cut. A value with a comma in it cannot be distinguished from two options. A
+quoted security context falls apart likewise, but the kernel's security modules take it out before a filesystem reads
+it, and no piece of it has a name that a filesystem knows, unless the caller wants to fool himself.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 A process is the helper of a QEMU if that QEMU's ``-chardev`` options name every Unix socket on which it has a client.
 Each of these sockets must have only one client, and no other QEMU may name it.
 
-Proxmox VE starts qemu-storage-daemon before the QEMU, so only the name of its pid file tells the guest.
+Proxmox VE starts qemu-storage-daemon before the QEMU, so only the name of its pid file identifies the guest.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 """Reads QEMU's option ``-incoming``, which says where the state of a guest comes from (qemu(1)).
 
 Only the address of a socket shows that another QEMU will send it. A file, a program or a descriptor may hold a saved
-state, and that guest may have been started anew on another node. ``defer`` leaves it open.
+state, and that guest may have been started again on another node. ``defer`` leaves it open.
 """
 
 from __future__ import annotations

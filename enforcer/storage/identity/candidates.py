@@ -32,7 +32,7 @@ class NameCandidate:
 
     name: str
     source: str  # for people: "page 83h"
-    value: str  # the part of it that tells this disk from others of its make
+    value: str  # the part of it that distinguishes this disk from others of its make
 
     @property
     def shipped_with(self) -> str:

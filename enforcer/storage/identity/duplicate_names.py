@@ -10,8 +10,8 @@ several machines, and such disks keep the name: they share one lease. Not all of
 batch of SATA disks with one WWN behind its SAS adapter. So they are refused only if a rule names them, or if another
 node has a disk of that name.
 
-All disks are looked at once. After that, each one is noted again whenever somebody asks for it, and that happens at
-each of its uevents. So the others of its name are found without another look at all disks.
+All disks are scanned once. After that, each one is noted again whenever somebody asks for it, and that happens at
+each of its uevents. So the others of its name are found without another scan of all disks.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class DuplicateNames:
             if not self._complete:
                 self._find_all()
             elif len(self._disks) > self._prune_threshold:
-                with contextlib.suppress(sysfs.Unreadable):  # that is not this disk's trouble
+                with contextlib.suppress(sysfs.Unreadable):  # that is not this disk's problem
                     self._forget_gone()
             own = self._record(directory, identity)
             for name in sorted(self._by_lun[identity.lun] - {own.name}):

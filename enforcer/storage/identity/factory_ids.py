@@ -57,7 +57,7 @@ def shipped_with(value: str) -> str:
     return _shipped_with(value)
 
 
-@lru_cache(maxsize=256)  # each look at a disk asks several times
+@lru_cache(maxsize=256)  # each read of a disk asks several times
 def _shipped_with(value: str) -> str:
     text = " ".join(value.split())
     if not usable_serial(text):

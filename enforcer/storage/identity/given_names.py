@@ -4,7 +4,7 @@
 The settings say what is written on the disk, or by which path it is reached. So each disk is read once, when it
 appears. udev may know its contents later, or not at all. Reading takes as long as the disk does: ``refresh`` is not for
 an event loop, and ``name_of`` only looks up what was learnt. A disk that has not been read yet is refused, because
-nobody can tell its name.
+its name is unknown.
 
 All paths of one LUN have one name, and it is enough if one of them can be read. A name that two disks of this node
 could have is given to neither of them: one may be a copy of the other, and nobody can tell which one is meant.
@@ -37,7 +37,7 @@ from enforcer.storage.paths import open_live
 from enforcer.storage.sysfs import NoAnswerYet, Unreadable
 from enforcer.storage.timed_calls import NOT_YET, TimedCalls
 
-WITHIN_S = 4.0  # for one disk; fewer if others do not answer either. The next look takes a later answer
+WITHIN_S = 4.0  # for one disk; fewer if others do not answer either. The next scan takes a later answer
 MAX_PARALLEL_READS = 16  # disks
 MAX_DISKS_SHOWN = 4  # disks in one sentence
 # The kernel logs each read that fails, so a broken disk is tried less and less often, but so often.
@@ -65,7 +65,7 @@ class _ScannedDisk:
         return self.tried_s + min(MAX_RETRY_PAUSE_S, self.tried_s - self.failed_s)
 
 
-NameResult = tuple[str, str] | str | None  # name and place, or why it cannot be told, or no name
+NameResult = tuple[str, str] | str | None  # name and place, or why it is unknown, or no name
 
 
 def make_name_resolver(given: Mapping[str, GivenName], disks: DiskAccess, node: str) -> GivenNameResolver | None:
@@ -87,11 +87,11 @@ class GivenNameResolver:
         self._timed_calls, self._refresh_lock = TimedCalls(WITHIN_S), threading.Lock()
         self._requested: dict[DevNum, Path] = {}  # every disk whose name was asked for -> its directory in sysfs
         self._scanned: dict[DevNum, _ScannedDisk] = {}
-        # With the generation, until a look takes it.
+        # With the generation, until a scan takes it.
         self._arrived: dict[DevNum, tuple[Hashable, frozenset[DiskId]]] = {}
         self._paths: Mapping[str, list[str]] = {}
         self._answers: Mapping[DevNum, tuple[Hashable, NameResult, bool]] = {}
-        self.missing: tuple[GivenName, ...] = ()  # names that no disk of this node has, as far as it can be told
+        self.missing: tuple[GivenName, ...] = ()  # names that no disk of this node has, as far as is known
 
     def name_of(self, disk: Path, dev: DevNum) -> tuple[str, str] | None:
         """Return the name of a whole disk, and where it was given.
@@ -284,5 +284,5 @@ def _read_links(directory: Path) -> dict[str, list[str]]:
                 disk = str(link.readlink()).removeprefix("../../").replace("/", "!")
                 found.setdefault(disk, []).append(link.name)
     except OSError:
-        return found  # no such directory, or a link that has just gone: looked at again soon
+        return found  # no such directory, or a link that has just gone: read again soon
     return found

@@ -63,7 +63,7 @@ class DiskIdentity:
     attached_by: str = LOCAL
     problem: str = ""
     named_by: str = ""  # what the name was made from, for people
-    unidentified: str = ""  # why its name does not tell it from all other disks, or is this node's own
+    unidentified: str = ""  # why its name does not distinguish it from all other disks, or is this node's own
     former: tuple[str, ...] = ()  # names by other rules, or with a driver that shows less; another node may use them
     twin: str = ""  # the hardware's own name of a disk that was given another one
     late: bool = False  # it has a problem because the disk has not answered yet

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Remembers which LUN each multipath map leads to, and which maps are dead, also for the next daemon.
 
-Only its paths tell the LUN, and they may all go while the map is in use. What waits in the map is still for that LUN.
-The map's uuid is no proof: it stays when a rescan finds another LUN behind the paths.
+Only its paths identify the LUN, and they may all go while the map is in use. What waits in the map is still for that
+LUN. The map's uuid is no proof: it stays when a rescan finds another LUN behind the paths.
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ def lvm_uuid(uuid: str) -> LvmUuid | None:
     return _lvm_uuid(uuid)
 
 
-@lru_cache(maxsize=256)  # each look at a volume asks several times
+@lru_cache(maxsize=256)  # each read of a volume asks several times
 def _lvm_uuid(uuid: str) -> LvmUuid | None:
     match = _LVM_UUID.fullmatch(uuid)
     return LvmUuid(match["vg"], match["lv"], match["layer"] or "") if match else None

@@ -80,7 +80,7 @@ class _Walk:
 class Identities:
     """Resolves devices from one sysfs.
 
-    It is cheap to make. ``system`` may be replaced whenever it was computed anew.
+    It is cheap to make. ``system`` may be replaced whenever it was recomputed.
     """
 
     def __init__(

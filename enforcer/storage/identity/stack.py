@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Reads the kind of a block device, and the devices directly below it.
 
-The kernel tells it in four ways: a partition's directory lies in its disk's; stacking drivers (dm, md, bcache, drbd)
+The kernel shows it in four ways: a partition's directory lies in its disk's; stacking drivers (dm, md, bcache, drbd)
 link their members in ``slaves`` (bd_link_disk_holder in block/holder.c); loop and zram name a backing file; a disk has
 a ``device``. A virtual device that fits none of these may be a network client (rnbd) whose storage other nodes see too,
 so it is *unknown*, not harmless.
@@ -245,7 +245,7 @@ def loop_backing(root: Path, dev: DevNum, directory: Path) -> DevNum | None:
 
     The text in ``loop/backing_file`` is a path in whatever mount namespace, and may name another file here. So the
     kernel is asked (LOOP_GET_STATUS64, ``lo_rdevice``: drivers/block/loop.c), unless the file here fits. That takes an
-    open, and ``losetup -d`` detaches nothing while it lasts. Raises Unreadable if neither tells.
+    open, and ``losetup -d`` detaches nothing while it lasts. Raises Unreadable if neither gives an answer.
     """
     path = _path_attribute(read_bytes(f"{directory}/loop/backing_file"))
     if not path or _is_backing_image(root, path, directory):

@@ -90,7 +90,7 @@ class CachedSystemSearch:
 
     Only one thread at a time may call it.
 
-    No event tells of a link that leads elsewhere, or of a new member of an array. So each call repeats the few readings
+    No event reports a link that leads elsewhere, or a new member of an array. So each call repeats the few readings
     of the last search, and compares them.
     """
 

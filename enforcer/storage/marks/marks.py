@@ -48,11 +48,11 @@ class Mark:
     """One sign of use. Its strings come from the disk: escape before showing them."""
 
     layer: str  # "ext4-mmp", "ocfs2-slot", "sanlock", "lvm-system-id", "scsi-pr"
-    key: str  # which mark of the layer, so that two looks can be compared
+    key: str  # which mark of the layer, so that two reads can be compared
     owner: str | None  # the node as the format names it; None if nobody can tell
     description: str  # one clause: "ext4 MMP: mounted on node-2 (as sda1)"
     pulse: bytes = b""  # changes as long as the owner lives; empty: this kind of mark never moves
-    written_s: float | None = None  # owner's wall clock (Unix time) when it was last written, if the format tells
+    written_s: float | None = None  # owner's wall clock (Unix time) when it was last written, if the format records it
     excusable: bool = True  # False: whoever is silent, the storage itself will not let us write
     remedy: str = ""
     still_s: float = 0.0  # two of its owner's intervals: a pulse that stands still for so long has no living owner

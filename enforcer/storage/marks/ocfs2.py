@@ -5,8 +5,8 @@ Format: fs/ocfs2/ocfs2_fs.h (struct ocfs2_dinode, ocfs2_super_block, ocfs2_exten
 ocfs2_extended_slot), fs/ocfs2/cluster/ocfs2_heartbeat.h (struct o2hb_disk_heartbeat_block). Little-endian. Both are
 files in the system directory: superblock, directory, inode, extent are followed one after the other, about seven reads.
 
-A node stays in the map when it dies. Its heartbeat tells: hb_seq is its clock in seconds, written every 2 s. The stacks
-of user space (pcmk) have none; there the map alone counts.
+A node stays in the map when it dies. Its heartbeat shows whether it lives: hb_seq is its clock in seconds, written
+every 2 s. The stacks of user space (pcmk) have none; there the map alone counts.
 """
 
 from __future__ import annotations

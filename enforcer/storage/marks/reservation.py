@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Checks if a persistent reservation of SCSI-3 or NVMe would refuse this node's writes.
 
-Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4. READ RESERVATION tells whether there is
-one; READ FULL STATUS, which a target need not know, tells by which initiators it was registered. An initiator of this
-node that is entitled is no objection: with fence_scsi or mpathpersist every living node is a registrant.
+Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4. READ RESERVATION reports whether there
+is one; READ FULL STATUS, which a target need not know, reports by which initiators it was registered. An initiator of
+this node that is entitled is no objection: with fence_scsi or mpathpersist every living node is a registrant.
 
 The storage enforces its reservation anyway, so that is a mark only if it provably shuts this node out.
 
@@ -81,8 +81,8 @@ def read_marks(
     """Return the mark of a reservation under which none of this node's ``initiators()`` may write.
 
     For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too. If the names do
-    not tell: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write. Raises Damaged, and what
-    ``reserve_in`` raises.
+    not decide it: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write. Raises Damaged, and
+    what ``reserve_in`` raises.
     """
     answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
     found = parse_reservation(answer) if answer is not None else None
@@ -130,7 +130,7 @@ def is_entitled(found: Reservation, registered: Sequence[Registrant], initiators
     writers = [each.initiator for each in registered if each.holds or found.type in _REGISTRANTS]
     if not {THIS_NODE, *initiators}.isdisjoint(writers):
         return True
-    known = {NVME, *map(_transport, initiators)} - {""}  # an NVMe path tells its own name
+    known = {NVME, *map(_transport, initiators)} - {""}  # an NVMe path reports its own name
     return False if writers and known.issuperset(map(_transport, writers)) else None
 
 

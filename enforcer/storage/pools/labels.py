@@ -51,7 +51,7 @@ class MemberGeneration:
     """The last update that a member has got from its pool: the event count of md, or the txg of ZFS."""
 
     number: int
-    created: int = 0  # an md array that is created again with its old UUID counts anew
+    created: int = 0  # an md array that is created again with its old UUID restarts its count
 
     def is_older_than(self, other: MemberGeneration) -> bool:
         """Return True if this member is more than one update behind.

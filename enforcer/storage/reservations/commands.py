@@ -61,7 +61,7 @@ class ReservationPort(Protocol):
 
     False stands for a reservation conflict. All methods raise OSError; ENOTSUP for an unknown command.
 
-    Each change of a registration says anew whether the whole LUN keeps its reservation over a loss of power.
+    Each change of a registration sets again whether the whole LUN keeps its reservation over a loss of power.
     """
 
     def report(self) -> ReservationReport: ...

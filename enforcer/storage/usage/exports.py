@@ -28,7 +28,7 @@ class Export:
     directory: Path  # its directory in configfs
     name: str  # escaped
     path: bytes  # as the administrator gave it; it may lead elsewhere by now
-    dev: DevNum | None = None  # if the kernel tells it
+    dev: DevNum | None = None  # if the kernel reports it
     enabled: bool = True
 
 

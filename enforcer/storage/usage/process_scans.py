@@ -21,8 +21,8 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage.usage.scan import Usage
 
 log = logging.getLogger(__name__)
-_STUCK_S = 15.0  # a look that has not computed for so long is stuck
-_FRESH_S = 2.0  # outside the daemon nothing counts new uses, so an older look serves nobody
+_STUCK_S = 15.0  # a scan that has not computed for so long is stuck
+_FRESH_S = 2.0  # outside the daemon nothing counts new uses, so an older scan serves nobody
 _ScanResult = Mapping[DevNum, Usage]
 
 
@@ -57,7 +57,7 @@ class ProcessScanScheduler:
 
     def __init__(self, scan: Callable[[], _ScanResult]) -> None:
         self._scan = scan
-        self._waiting: set[asyncio.Future[_ScanResult]] = set()  # for a look that has not begun
+        self._waiting: set[asyncio.Future[_ScanResult]] = set()  # for a scan that has not begun
         self._serving: asyncio.Task[None] | None = None
         self._stuck: list[_ScanThread] = []
 
@@ -76,7 +76,7 @@ class ProcessScanScheduler:
             self._waiting.discard(answer)
 
     async def _serve(self) -> None:
-        served: set[asyncio.Future[_ScanResult]] = set()  # those of a stuck look take whichever look ends first
+        served: set[asyncio.Future[_ScanResult]] = set()  # those of a stuck scan take whichever scan ends first
         while served := {answer for answer in served | self._waiting if not answer.done()}:
             self._waiting.clear()
             await self._run_scan(served)
@@ -102,7 +102,7 @@ class ProcessScanScheduler:
         thread = _ScanThread(self._scan)
         thread.answer.add_done_callback(on_done)
         while not ended.done():
-            # Each stuck look keeps a thread for good, so the next one is given more time.
+            # Each stuck scan keeps a thread for good, so the next one is given more time.
             await asyncio.wait({ended}, timeout=_STUCK_S * 2 ** len(self._stuck))
             if not ended.done() and thread.is_stuck():
                 log.warning("a scan of all processes is stuck, perhaps on a dead file server; another one begins")

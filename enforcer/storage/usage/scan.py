@@ -92,7 +92,7 @@ class _Descriptor(NamedTuple):
 class FileStatter:
     """Calls stat on open files, and tracks the mounts on which a thread waits for that.
 
-    A mount that is in no table any more does not tell its type, and may ask a dead server.
+    A mount that is in no table any more does not show its type, and may ask a dead server.
     """
 
     def __init__(self) -> None:

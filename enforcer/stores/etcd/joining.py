@@ -24,7 +24,7 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
 CALL_S = 3.0
-ROUND_S = 5.0  # every daemon that reaches the store looks at it within this time
+ROUND_S = 5.0  # every daemon that reaches the store reads it within this time
 POLL_S = 0.2
 
 
@@ -81,7 +81,7 @@ class JoinHandshake:
         self._asked, self._asked_ns = 0, 0  # revision and boot clock of the open question
         self._began_ns = self._read_ns = self._session = 0  # of the last read: its request, its answer, our session
         self._awaited: list[str] = []
-        self._handled_records: object = None  # the look after which nothing was left to say
+        self._handled_records: object = None  # the check after which nothing was left to report
         self._advancing, self._waiting = False, asyncio.Lock()
 
     @property

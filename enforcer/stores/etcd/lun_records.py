@@ -3,10 +3,10 @@
 
 It then fetches only what was written since the last time.
 
-That is still one linearizable read, and it tells exactly what a read of all would tell.
+That is still one linearizable read, and it gives exactly the result of a read of all.
 
 **The copy** holds the records as the read before this node's last grant found them. Together with what was written
-since, it has all that etcd has now, and perhaps some that are gone. etcd tells how many there are. If the numbers are
+since, it has all that etcd has now, and perhaps some that are gone. etcd reports how many there are. If the numbers are
 equal, none is gone. Otherwise the copy is dropped, and all is read. Nothing depends on who writes, or on its version.
 
 **What this node has deleted** would cost that second request. So the same read asks whether these keys are gone.

@@ -110,7 +110,8 @@ class EtcdRebuild:
 
     def _report_steps(self, now: _RebuildState, report: RebuildReport) -> list[_WriteStep]:
         layout, me, stopped = self._layout, now.me, bool(now.epoch.stopped)
-        # A fencing of the unheard node was one of this boot, if it still uses anything. Others may have written since.
+        # A fencing of the node before it reported was one of this boot, if it still uses anything.
+        # Others may have written since.
         fence, unheard = layout.fence(me.node, me.boot_id), layout.fence(me.node, UNREPORTED + now.epoch.id)
         fenced = bool(report.uses) and unheard in now.fences
         changes = rebuilding.changes_for_report(me, () if fenced else report.uses, now.leases, stopped=stopped)

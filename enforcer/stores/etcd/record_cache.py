@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """An in-memory copy of all records of one cluster, which each read brings up to date.
 
-A node looks at everything every few seconds. With a thousand nodes that is megabytes, and most of the time nothing has
-changed. So a read is a linearizable look at etcd's revision first. Every write raises it, deletions and sessions that
+A node reads everything every few seconds. With a thousand nodes that is megabytes, and most of the time nothing has
+changed. So a read is a linearizable check of etcd's revision first. Every write raises it, deletions and sessions that
 expire included (storeTxnWrite.End, mvcc/kvstore_txn.go): if it is still that of the copy, the copy is what etcd would
 answer. Otherwise the read gets what was written since.
 
-**What was deleted** is not among that. But etcd tells how many keys there are. The copy together with what was written
-since holds all of them, and perhaps some that are gone; if the numbers are equal, none is gone. Otherwise the keys are
-counted in ever smaller parts, all at the same revision, until it is clear which ones are gone. If many are, the records
-of that kind are read as a whole.
+**What was deleted** is not among that. But etcd reports how many keys there are. The copy together with what was
+written since holds all of them, and perhaps some that are gone; if the numbers are equal, none is gone. Otherwise the
+keys are counted in ever smaller parts, all at the same revision, until it is clear which ones are gone. If many are,
+the records of that kind are read as a whole.
 
-**An etcd that was restored from a backup, or made anew,** may have come further than the copy before it is looked at
-again, and nothing in its answers tells that it has another past. So the same look asks for the newest record of the
+**An etcd that was restored from a backup, or recreated,** may have come further than the copy before it is read
+again, and nothing in its answers shows that it has another past. So the same check asks for the newest record of the
 copy, as it stood at the copy's revision. If etcd had not this very record then, or has compacted that revision, all is
 read as a whole. An answer of another cluster, or a lower revision than before, is no answer
 (``stores/etcd/connection/api.py``).

@@ -26,7 +26,7 @@ LUN, and ``res/LUN/`` is the subtree that a claim is held against. Every value b
 or one that cannot be read, is StoreUnavailable for a grant that meets it. To skip it would be to take a resource from a
 holder that we do not understand.
 
-**The token is the revision that wrote the record**, so the key's ``mod_revision`` tells it and no value has to. Only a
+**The token is the revision that wrote the record**, so the key's ``mod_revision`` gives it and no value has to. Only a
 record that was taken over from an earlier session of the same boot was rewritten without a new grant: it names in
 ``token`` the lower revision whose grant it carries on. After a rebuild, a record names the ``base`` that is added to
 its revision, or in ``carried`` its whole token. Older versions take the plain revision.

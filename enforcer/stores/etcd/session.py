@@ -2,7 +2,7 @@
 """The node's session in etcd: one TTL lease, one record, one keep-alive, however many resources are held.
 
 The keeper runs this in a process of its own, locked in memory, so it imports little. The resources' records
-hang on no TTL; the session only tells others whether this node still lives, and tells this node until when it
+hang on no TTL; the session only shows others whether this node still lives, and this node until when it
 may write.
 
 **Deadline arithmetic** (``model/deadlines.py``). The server starts to count later than t0, the boot-clock time before

@@ -120,7 +120,7 @@ class EtcdOverview:
             elif node in present and present[node].boot_id == UNREADABLE:
                 present[node] = holder
             session = self.snapshot.sessions.get(node)
-            # Its gate may have been detached between two sessions, when it could tell nobody.
+            # Its gate may have been detached between two sessions, when it could not publish that.
             if node in self.damaged or (session and pair and pair.mod_revision < session.create_revision):
                 luns = tuple(x for x in luns if not x.startswith(STATE))
             seen[holder] = record.policy_digest, luns, record.damaged

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Finds out whether etcd's database is full, before a node needs a lease.
 
-A member's status lists the alarms of the cluster, and costs no write. But some versions tell it only to root, and an
+A member's status lists the alarms of the cluster, and costs no write. But some versions show it only to root, and an
 alarm that was ended too early returns only with the next write. So the proof is a write whose comparison always fails:
 etcd checks its quota and its alarm first (quotaKVServer in api/v3rpc/quota.go, applierV3Capped in apply.go).
 """

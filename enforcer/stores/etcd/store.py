@@ -11,16 +11,16 @@ loses the race reads again. A permit for what we hold already is the linearizabl
 one transaction: a large one compares the tree of all LUNs, and its writes are nested (``api._grouped``).
 
 **The token** of a set is the revision of the transaction that wrote it, the ``mod_revision`` of all its records;
-revisions only grow, over the whole cluster. A set that mixes kept and new records is put anew as a whole and so comes
+revisions only grow, over the whole cluster. A set that mixes kept and new records is rewritten as a whole and so comes
 under one, higher, token. (A record cannot be deleted and put in one transaction, so ``create_revision`` will not do.)
-Adoption rewrites a record without granting it anew; see ``etcd/records.py`` how the token survives that.
+Adoption rewrites a record without granting it again; see ``etcd/records.py`` how the token survives that.
 
 **Lost answers.** A transaction that writes is sent once. Without an answer we read again: records of ours that were not
-there before are ours by that very transaction, and the grant is told as fresh, because this process was never told
+there before are ours by that very transaction, and the grant is reported as fresh, because this process never received
 their token. This holds as well if the budget ended first and the next acquire finds them.
 
 **Late writes.** A request without an answer may still be carried out long after. So what was released without an
-answer, or found without having been granted to or adopted by this process, is never simply kept: it is put anew, which
+answer, or found without having been granted to or adopted by this process, is never simply kept: it is rewritten, which
 changes the revision that a late deletion compares (``confirmed_tokens.py``). A late put takes from nobody, but it can
 leave a record that nobody here uses; ``leases`` shows it.
 
@@ -279,7 +279,7 @@ class EtcdStore(
             except EtcdUnusable:
                 raise  # its database is full, say: it answers reads, and would refuse this again and again
             except StoreUnavailable:
-                pass  # perhaps it was written: the next snapshot tells
+                pass  # perhaps it was written: the next snapshot shows it
             if answer is not None and answer.succeeded:
                 if self._etcd.rollback_detector is not None:
                     self._etcd.rollback_detector.record_seen_grant(

@@ -9,7 +9,7 @@ that etcd gives its cluster (``cluster_id`` of ResponseHeader, rpc.proto) is wri
 whatever comes from another one is no answer. The id is kept by the cluster's name, which ``settings/membership.py``
 keeps from changing by mistake.
 
-An etcd that was restored from a snapshot, or made anew, has the same id if its members have the same addresses and its
+An etcd that was restored from a snapshot, or recreated, has the same id if its members have the same addresses and its
 token is the same (computeMemberID() and genID() hash nothing else). But it has lost something that was seen of it: its
 revision is lower, or it lacks the newest grant. The grant also shows a restore that jumps ahead (``etcdutl
 --bump-revision``). So every read asks for that grant and for the epoch too, and ``epochs.py`` judges the answer.
@@ -63,7 +63,7 @@ LOCK_S = 3.0  # how long a thread waits for the lock
 SAVE_WAIT_S = 0.2  # how long the keeper, or a stop of the store, waits for that thread
 SAVE_S = 5.0
 STOP_S = 3.0  # for the write that stops the store
-LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind
+LINEARIZABLE = "/kv/"  # other answers carry the revision of the member that gave them, which may lag behind
 TXN = "/kv/txn"
 # The old etcd would give a moved node's disks away by its own clock, while that node renews its session in the new one.
 _TO_MOVE = "to move to a new etcd, replace its members one by one, or drain all nodes and stop the old etcd first"

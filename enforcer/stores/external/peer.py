@@ -3,8 +3,8 @@
 
 Every request bears an id and waits for nobody but its own answer, each within the budget of its caller: a slow answer
 holds up no other. A peer that breaks the form of a line (no JSON, another schema, too long, an id that was never given)
-cannot be believed about any of what is under way: the line is cut, all who wait are told why, and the next call makes a
-new one. So is one that owes answers and has been silent for ``HUNG_S``. A program that is only slow gets six times as
+cannot be believed about any of what is under way: the line is cut, all who wait get the reason, and the next call makes
+a new one. So is one that owes answers and has been silent for ``HUNG_S``. A program that is only slow gets six times as
 long.
 
 A program is started without a shell, in a session of its own, with an environment of nothing but PATH and LANG; the end
@@ -223,7 +223,7 @@ class ExternalPeer:
     def _on_opened(self, task: asyncio.Task[_PeerConnection]) -> None:
         self._opening = None
         if not task.cancelled():
-            task.exception()  # whoever waited has heard of it; perhaps nobody did
+            task.exception()  # whoever waited has received it; perhaps nobody did
 
     async def _open(self) -> _PeerConnection:
         loop = asyncio.get_running_loop()

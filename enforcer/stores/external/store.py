@@ -3,12 +3,12 @@
 
 The peer decides who holds what, in one step for a whole set. This side believes as little of it as it can: the records
 of a grant must be exactly those that were asked for, ours, under one token; the token of a new grant must be higher
-than any ever seen on its LUNs, and that is on disk before anybody is told; what went for it must be proven silent.
-Whatever does not fit, comes late or does not come is UNKNOWN, with a sentence that names the peer.
+than any ever seen on its LUNs, and that is on disk before the grant is reported; what went for it must be proven
+silent. Whatever does not fit, comes late or does not come is UNKNOWN, with a sentence that names the peer.
 
 **Compare and set.** A request may be carried out long after its sender gave up. So ``authorise`` says which tokens we
 hold on the set's resources, and a peer that finds others changes nothing and names them; ``gone`` and ``refused`` name
-a token. A grant that comes late, or is not believed, is given back by ``refused``, unless a use may stand on it. What
+a token. A grant that comes late, or is not believed, is released by ``refused``, unless a use may stand on it. What
 was released without an answer, or found without having been granted to or adopted by this process, is never simply
 kept: it is asked for under a new token.
 
@@ -85,7 +85,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
         self._peer = ExternalPeer(hello, command=command, path=path, schema=schema)
         self._known_tokens: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._confirmed = ConfirmedTokens()
-        self._mounted: dict[ResourceId, int] = {}  # what the peer was told to be in use
+        self._mounted: dict[ResourceId, int] = {}  # what was reported to the peer as in use
         self._tasks: set[asyncio.Task[None]] = set()
         self._retired = RetiredNodes(state_dir / "external-retired.json")
         self._published: tuple[frozenset[str], str] | None = None
@@ -109,11 +109,11 @@ class ExternalStore(ObservesUses, RetiresNodes):
             log.warning("%s; guarded devices are refused until it answers", error)
 
     async def close(self) -> None:
-        if self._tasks:  # what is to be given back
+        if self._tasks:  # what is to be released
             await asyncio.wait(self._tasks, timeout=GREET_S)
         await self._peer.close()
 
-    # -- taking and giving back ----------------------------------------------------------------------------------
+    # -- acquiring and releasing ---------------------------------------------------------------------------------
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
@@ -384,7 +384,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         offer = luns, policy_digest
-        self._published = offer  # first, because a look may repeat it meanwhile
+        self._published = offer  # first, because a refresh may repeat it meanwhile
         entries, self._state = state_space.split_state(luns)
         taken = self._state_fits() and await self._publish_with_state(entries, policy_digest)
         if self._published != offer:

@@ -5,9 +5,9 @@ The server's certificate and its name are always checked, against the configured
 the system; TLS 1.2 is the least. Nothing of the environment is heeded (OpenSSL's SSLKEYLOGFILE would give a root
 daemon's session keys away), and a key that wants a passphrase is refused instead of asked for.
 
-**Certificates are renewed while we run.** Every other second a new connection looks whether the files are others than
+**Certificates are renewed while we run.** Every other second a new connection checks whether the files are the same as
 before; what was connected under the old ones is then not used again. Certificate and key are two files, so for a moment
-they do not belong together: files that cannot be used change nothing while there is an older context. The look is taken
+they do not belong together: files that cannot be used change nothing while there is an older context. The check is made
 by a thread and waited for a moment only: the keeper must go on renewing while the disk with the files hangs.
 
 **No certificate is refused here because of its date.** The clock of a machine that boots may be wrong, and a renewed

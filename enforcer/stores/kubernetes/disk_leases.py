@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Reads and writes DiskLeases. It remembers those that this node has a lease in, or was refused by.
 
-A DiskLease without a lease stays only for its records of clean releases. Nobody tells when a volume is deleted, and the
-API server scans all objects for each list. So each node deletes the oldest of those that it has left.
+A DiskLease without a lease stays only for its records of clean releases. Nothing reports when a volume is deleted, and
+the API server scans all objects for each list. So each node deletes the oldest of those that it has left.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class DiskLeaseObjects:
         self._objects, self._node = ObjectClient(api, "DiskLease", "disk"), node
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self.known: dict[str, DiskLease] = {}
-        self.unanswered = False  # a write has got no answer since the last look for this node's leases
+        self.unanswered = False  # a write has got no answer since the last search for this node's leases
         self._last_left = 0  # the version of the last DiskLease that it has left since the last trim
 
     @asynccontextmanager

@@ -51,7 +51,7 @@ class KubernetesGrants:
             state = await readiness.check()
             if readiness.join_wait_reason and not all(claim.in_use for claim in claims):
                 self.is_waiting = True
-                while readiness.join_wait_reason:  # noqa: ASYNC110, no event tells
+                while readiness.join_wait_reason:  # noqa: ASYNC110, no event signals it
                     await asyncio.sleep(POLL_S)
                 continue
             async with self._disks.locked(luns):

@@ -17,7 +17,7 @@ from enforcer.stores.kubernetes.records import NodeDisk, luns_in, oldest_leases
 HOLDS, SEES, TELLS = "holds", "sees", "tells"  # the relations of its labels
 WRITES = "writes"  # without a lease
 ASKS = "asks"
-TAKES = "takes"  # each of its stances, and "" if it has any: see ``guard_modes.py``
+TAKES = "takes"  # each of its guard modes, and "" if it has any: see ``guard_modes.py``
 ANSWERS = "answers"  # every record of this version has that label: see ``questions.py``
 
 

@@ -13,7 +13,7 @@ from enforcer.stores.kubernetes.connection.api import KubernetesApi
 from enforcer.stores.kubernetes.objects import ObjectClient
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession
 
-_MAX_NODES = 20  # each node of a rollout looks, and the records of all would be many megabytes
+_MAX_NODES = 20  # each node of a rollout checks, and the records of all would be many megabytes
 _CLOCKS_DIFFER_S = 60.0
 
 

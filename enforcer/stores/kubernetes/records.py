@@ -130,7 +130,7 @@ class DiskLease:
         columns |= {"node": _column(holders), "mode": _column({str(lease.mode) for lease in leases})}
         columns |= {"since": min({lease.since for lease in leases}, default="")}
         shown = {key: column for key, column in columns.items() if column} or {"mode": "free"}
-        # A reader that was there already changes nothing, so a fellow reader can give its record back.
+        # A reader that was there already changes nothing, so a fellow reader can release its record.
         tokens = {lease.token for lease in self.leases}
         touching = [lease for lease in leases if lease.mode is not Mode.PR or lease.token not in tokens]
         return {

@@ -130,7 +130,7 @@ class KubernetesSession:
         asked_ns = boot_ns()
         found, mark = await self._sessions.ensure(self.holder.node), self._mark
         if found.beat < mark.beat:
-            if found.unheard in ("", mark.excused):  # else a rebuild has already counted this node as unheard
+            if found.unheard in ("", mark.excused):  # else a rebuild has already counted this node as ``unheard``
                 why = f"it shows renewal {found.beat} of {self.holder.node}, after {mark.beat}"
                 await self._stops.stop(f"the lease store went back in time ({why})")
             mark = mark._replace(beat=found.beat, excused=found.unheard or mark.excused)

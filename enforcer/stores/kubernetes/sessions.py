@@ -9,7 +9,7 @@ that is newer than its last renewal. So a forgotten taint does not fence the nex
 If that renewal saw a taint, a later one counts once somebody has recorded the Node without any. No clocks are compared.
 A deleted Node proves nothing. Each fact is written into the session's own object, so of a fact and a renewal only one
 can win.
-A node looks for the taint of a neighbour and of whoever is in its way. ``taints.py`` watches all the others.
+A node checks for the taint of a neighbour and of any node that blocks it. ``taints.py`` watches all the others.
 """
 
 from __future__ import annotations

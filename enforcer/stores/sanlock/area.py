@@ -16,8 +16,8 @@ bears the ``lver`` under which it was written as its sequence, and the highest o
 overwrites nothing of others, its sequence is lower than theirs, and it learns of it: a write counts only if the lease
 on the disk is still its own *after* it. Until then nobody else can have read anything that lacked it.
 
-**The leader can go back.** Every host that finishes a ballot writes its winner into the leader record, without a look
-at it (``paxos_lease_acquire`` in src/paxos_lease.c). So a slow loser can overwrite the leader of a later ballot, and
+**The leader can go back.** Every host that finishes a ballot writes its winner into the leader record, without reading
+it (``paxos_lease_acquire`` in src/paxos_lease.c). So a slow loser can overwrite the leader of a later ballot, and
 sanlock then gives that ``lver`` again. A step that notices this before its write begins again. After the write it
 fails, because the old leader may hide that the lease was given away. A write that hangs on a dead path can set the
 leader further back, and ``repaired_leader`` then moves it forward. To a step, that is one more late write.

@@ -2,7 +2,7 @@
 """The store's accesses to its disk, and what they show of the other hosts.
 
 A stall that delays this host may have kept the others from renewing too. So after any slow or failed access, they get
-the whole time of a standstill anew. Single requests are timed, as sanlock does: else a disk that is merely slow would
+the whole time of a standstill again. Single requests are timed, as sanlock does: else a disk that is merely slow would
 put off every takeover.
 """
 

@@ -20,7 +20,7 @@ async def initialise_area(device: str, cluster: str, io_timeout_s: int, socket: 
 
     It blocks the loop for as long as the disk takes. Raises EnforcerError, StoreUnavailable.
 
-    An area of ours is made anew only if every host has left it and nobody holds a lease. Its first token is the time in
+    An area of ours is recreated only if every host has left it and nobody holds a lease. Its first token is the time in
     milliseconds, so that tokens go on growing.
     """
     area = RecordArea(device, cluster)

@@ -15,9 +15,9 @@ from enforcer.stores.sanlock.paths import MultipathLookup
 from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
-POLL_S = 1.0  # between looks whether this host is still in the lock space
+POLL_S = 1.0  # between checks whether this host is still in the lock space
 _MAP_S = 30.0  # for multipathd to create the map
-_PATHS_S = 30.0  # between looks at the device that sanlock has open
+_PATHS_S = 30.0  # between checks of the device that sanlock has open
 _JOINED_DIFFERENTLY = (
     "sanlock is in this lock space by another device or host id; undo that change in [store], or reboot"
 )
@@ -41,7 +41,7 @@ class LockSpaceJoiner:
         self._space = space
         self._paths = paths
         self._has_leases = has_leases
-        self._failure = ""  # of the last try. It is told during the next one, which may take a minute
+        self._failure = ""  # of the last try. It is reported during the next one, which may take a minute
         self._map_due_s = math.inf
         self._paths_due_s = 0.0
 
@@ -87,7 +87,7 @@ class LockSpaceJoiner:
         A holder does not wait for the map: it would be evicted meanwhile.
         """
         device = self._space.device
-        if not os.access(device, os.F_OK):  # else sanlock could find a path there that has not been looked at
+        if not os.access(device, os.F_OK):  # else sanlock could find a path there that has not been checked
             return f"waits for {device}, which does not exist"
         if (path := self._paths.claimed_path(device)) and not self._has_leases():
             self._map_due_s = min(self._map_due_s, now_s + _MAP_S)

@@ -60,7 +60,7 @@ class RecordLock:
         """Access the disk under the lease, and release the lease if that hangs.
 
         sanlock would kill this process for it. A process that waits for a disk cannot end, and then the watchdog resets
-        the node. ``area.py`` tells why a write that lands after the lease harms nobody.
+        the node. ``area.py`` explains why a write that lands after the lease harms nobody.
         """
         loop = asyncio.get_running_loop()
         timer = loop.call_later(_HUNG_TIMEOUTS * self._space.io_timeout_s, hold.drop)

@@ -34,8 +34,8 @@ class StepQueue:
         self._try_step = try_step
         self._waiting: list[RecordChange[Any]] = []
         self._lock = asyncio.Lock()
-        self._read_count = 0  # counts the looks
-        self._last: SanlockSnapshot | None = None  # of the last look, unless a step has followed it
+        self._read_count = 0  # counts the reads
+        self._last: SanlockSnapshot | None = None  # of the last read, unless a step has followed it
 
     async def shared_read(
         self, read: Callable[[], Awaitable[SanlockSnapshot | None]], end_s: float

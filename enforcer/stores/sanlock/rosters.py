@@ -65,7 +65,7 @@ class SanlockRosters:
     async def _read_snapshot(self) -> SanlockSnapshot:
         try:
             return await self._read(CALL_S)
-        except LeaseLost as fenced:  # a look becomes a step while others write
+        except LeaseLost as fenced:  # a read becomes a step while others write
             raise StoreUnavailable(str(fenced), hint=fenced.hint) from None
 
 

@@ -2,14 +2,14 @@
 """The lease store on a shared disk, without a network; sanlock provides liveness and the write lock.
 
 **A step** takes sanlock's lease on the record area, reads all records, judges, writes all of them or nothing, makes
-sure that the lease was still its own, and gives it back. ``sanlock/area.py`` tells why a step that comes late can harm
-nobody. Steps of one node come one after the other; one whose disk hangs keeps the turn, so that whoever comes after it
-gets UNKNOWN in its time. Its write may still be carried out: then records of ours are there that nobody was told of,
-and they are never simply kept but written anew, under a new token. Changes of different LUNs that wait for their turn
+sure that the lease was still its own, and releases it. ``sanlock/area.py`` explains why a step that comes late can harm
+nobody. Steps of one node come one after the other; one whose disk hangs keeps the lock, so that whoever comes after it
+gets UNKNOWN in its time. Its write may still be carried out: then records of ours are there that no caller knows of,
+and they are never simply kept but rewritten, under a new token. Changes of different LUNs that wait for the lock
 share a step (``changes.py``).
 
 **The token** of a set is the ``lver`` of the lease under which it was written, above a number that the area got when it
-was made (the time, so that tokens go on growing if it is made anew). The highest ever seen is on this node's own disk
+was made (the time, so that tokens go on growing if it is recreated). The highest ever seen is on this node's own disk
 as well: an area that was set back, by a snapshot of the LUN, is not believed.
 
 **Reading** takes no lease: nobody held it before and after, under the same ``lver``, so nobody wrote in between.
@@ -175,7 +175,7 @@ class SanlockStore(TracksContact, HasPaths, HasRosters, KeepsCleanReleases, Reti
         """Return the rosters of the reserved LUNs."""
         return SanlockRosters(self.holder, self._read_snapshot, self._change)
 
-    # -- taking and giving back ------------------------------------------------------------------------------------
+    # -- acquiring and releasing -----------------------------------------------------------------------------------
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
@@ -298,7 +298,7 @@ class SanlockStore(TracksContact, HasPaths, HasRosters, KeepsCleanReleases, Reti
         snapshot = await self._read_snapshot(CALL_S)
         mine = snapshot.records.nodes.get(self.holder.node)
         if self._publication is not None and mine is not None and mine.holder == self.holder:
-            with contextlib.suppress(EnforcerError):  # other nodes take room and give it back; each round comes here
+            with contextlib.suppress(EnforcerError):  # other nodes take space and release it; each round comes here
                 if await self._publish(snapshot):
                     snapshot = await self._read_snapshot(CALL_S)
         return self._nodes(snapshot)

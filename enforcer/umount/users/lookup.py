@@ -3,7 +3,7 @@
 
 ``openat2`` with RESOLVE_CACHED (Linux 5.12, fs/namei.c) walks only through names that are in the cache. It fails with
 EAGAIN where a disk or a server would have to be asked. With O_PATH the file itself is not opened either: no filesystem
-and no driver hears of it. So a dead file server on the way holds up nobody.
+and no driver sees it. So a dead file server on the way holds up nobody.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ unique on a machine (``mnt_id_ida`` in fs/namespace.c). Working directory, root 
 their ids are read in the same way. /proc/PID/maps has the superblock's device (fs/proc/task_mmu.c). So names play no
 part, and no filesystem is asked.
 
-A mount that is in no table any more (``umount -l``) is told by the device of one of its files.
+A mount that is in no table any more (``umount -l``) is recognised by the device of one of its files.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from enforcer.umount.users.lookup import mount_id, read
 
 _FLAGS = b"flags:\t"
 _INODE = b"ino:\t"  # since Linux 5.14
-_BATCH_SIZE = 64  # processes that one thread looks at
+_BATCH_SIZE = 64  # processes that one thread scans
 # Without progress: a process that waits for a dead server may hold the lock of its own memory map.
 _STALL_TIMEOUT_S = 1.0
 
@@ -82,7 +82,7 @@ class ProcessScanResult:
     """The result of a scan of processes."""
 
     using: list[ProcessUse] = field(default_factory=list)
-    hidden: int = 0  # processes that we may not look at
+    hidden: int = 0  # processes that we may not inspect
     late: int = 0  # those that did not answer in time
 
 
@@ -152,7 +152,7 @@ class ProcessScanner:
         process.root = self._is_on_target(f"{base}/root")
         process.program = self._is_on_target(f"{base}/exe")
         maps = read(f"{base}/maps", part.note_progress)
-        if any(number in maps for number in self._numbers):  # a quick look first: most processes map nothing of it
+        if any(number in maps for number in self._numbers):  # a quick check first: most processes map nothing of it
             process.mapped = len(set(self._mapped.findall(maps)))
         if process.uses:
             process.cgroup, process.comm = read(f"{base}/cgroup"), read(f"{base}/comm").removesuffix(b"\n")

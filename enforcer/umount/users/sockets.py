@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Sockets that are bound to a name in a filesystem. Each of them keeps its mount busy.
 
-The kernel tells the filesystem's device and the socket's inode (net/unix/diag.c, include/uapi/linux/unix_diag.h). It
+The kernel reports the filesystem's device and the socket's inode (net/unix/diag.c, include/uapi/linux/unix_diag.h). It
 knows only the sockets of the asker's network namespace, so a thread enters each of them.
 """
 

@@ -152,7 +152,7 @@ def _file_lies_on(loop: stack.LoopDevice, mounts: NamespaceMounts) -> DevNum | N
 
 
 def devices_of(root: Path, mount: Mount) -> tuple[DevNum, ...]:
-    """The block devices that a mounted filesystem lies on, as far as the kernel tells."""
+    """The block devices that a mounted filesystem lies on, as far as the kernel reports them."""
     try:
         return block_devices(root, mount)
     except Unreadable:

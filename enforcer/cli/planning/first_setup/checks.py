@@ -75,7 +75,7 @@ def _check_written_by_all(policy: Policy, config: Settings, disk: MultiWriterDis
                 message = f"{disk.sentence}, and a reservation of {lun} would shut all others out"
                 yield SetupBlocker(message, "reserve only LUNs that one node uses at a time")
     elif guarding_if_shared(policy, device).audit:
-        return  # promote looks again
+        return  # promote checks again
     elif disk.proof:
         yield SetupBlocker(
             f"{disk.sentence}, and the policy guards it", 'give it a rule with mode = "off" before the others'

@@ -77,7 +77,7 @@ def _stack_name(node: NodeSnapshot, device: Device) -> str:
     try:
         return str(find_stacked_driver(DiskAccess(root=node.root), device) or "")
     except (OSError, EnforcerError):
-        return ""  # the daemon looks again, and calls the stack outdated
+        return ""  # the daemon checks again, and calls the stack outdated
 
 
 def _has_opener(node: NodeSnapshot, device: Device) -> bool:

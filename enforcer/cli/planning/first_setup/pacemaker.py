@@ -90,7 +90,7 @@ def _full_node_blockers(
         return
     against = objections.cib_objections(policy, node, None)
     yield from (SetupBlocker(each.sentence, each.remedy) for each in against.found if each.enforced)
-    # A standby cannot tell the disks of some resources. Any rule that set-up did not write itself may be for them.
+    # A standby cannot identify the disks of some resources. Any rule that set-up did not write itself may be for them.
     if all(rule.id.startswith(("sbd", "lvmlockd", "sanlock")) for rule in policy.rules):
         yield from (
             SetupBlocker(warning, "name the disks of that resource with --exempt") for warning in against.warnings

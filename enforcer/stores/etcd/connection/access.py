@@ -3,7 +3,7 @@
 
 **Password and token.** The JSON gateway takes no identity from a client certificate: with authentication enabled in
 etcd it refuses every request that comes with a certificate with a common name (etcd issues 10366, 17025), and a
-certificate without one says only that its holder may connect. So who we are is told by user and password, which
+certificate without one says only that its holder may connect. So we identify ourselves by user and password, which
 ``/v3/auth/authenticate`` turns into a token for the ``Authorization`` header. A token ends on a member where nobody
 used it for five minutes (``--auth-token-ttl``), when its member restarts from a snapshot (tokens live in memory), when
 the user's password changes, and one that is a JWT by its date. All of that looks alike: the request is refused before

@@ -43,7 +43,7 @@ class Page:
     """The answer to one range request."""
 
     pairs: tuple[KeyValue, ...]  # in the order of their keys
-    count: int  # of all keys in the range, told or not
+    count: int  # of all keys in the range, returned or not
     more: bool  # there are pairs beyond the limit
 
 
@@ -299,7 +299,7 @@ class Etcd:
     async def lease_granted_ttl(self, lease: int, *, budget_s: float) -> int:
         """Return the seconds for which the lease is granted each time; 0 if it has expired."""
         answer = await self.client.call("/lease/timetolive", {"ID": str(lease)}, budget_s=budget_s)
-        return _int(answer, "grantedTTL")  # not told of a lease that is over; TTL is 0 in its last second
+        return _int(answer, "grantedTTL")  # not reported for a lease that is over; TTL is 0 in its last second
 
     async def lease_revoke(self, lease: int, *, budget_s: float) -> None:
         """End the lease and all keys on it. No error if it is over already."""

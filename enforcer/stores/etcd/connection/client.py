@@ -13,9 +13,9 @@ Five rules follow from how etcd fails:
   member is asked after 0.7 s. The first one may only be slow, so its answer counts until the budget of the call is
   over. A request that is sent only once is waited for while its member runs and keeps its leader.
 - A request whose answer was lost may have been carried out. ``retry=False`` sends at most once, so that a
-  caller who writes can look before it writes again.
+  caller who writes can check before it writes again.
 - A member may be unable to serve anybody (``member_errors.py``). The next one is asked at once, and if
-  none is left, the caller is told at once.
+  none is left, the caller gets the error at once.
 - A cluster without a quorum refuses connections here, hangs there, and never says in its answers to reads what is
   wrong. So the last part of a budget is kept to ask every member whether it knows a leader: whoever is refused a
   mount for it should read "no quorum" and not the last of a dozen socket errors. From 3.5.28 on, that question needs
@@ -64,7 +64,7 @@ HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
 # HTTP statuses that no repetition cures, unless the member speaks of itself.
 PERMANENT = frozenset({400, 401, 403, 404, 405, 409, 412, 501})
-_NO_LOGIN = frozenset({400, 401, 403})  # no token, an ended one, or a version that tells only root
+_NO_LOGIN = frozenset({400, 401, 403})  # no token, an ended one, or a version that answers only root
 
 Json = dict[str, object]
 
@@ -219,10 +219,10 @@ class EtcdClient:
 
         ``per_try_s`` is for calls that are slow by nature.
 
-        Raises StoreUnavailable, which tells a lost quorum from other silence, if there is none within ``budget_s``
-        seconds (or, with ``retry=False``, as soon as a request that was sent got no usable answer: it may have been
-        carried out), EtcdRefused if etcd will never fulfil the request. Where no member can serve us or gets through a
-        TLS handshake it says so at once.
+        Raises StoreUnavailable, which distinguishes a lost quorum from other silence, if there is none within
+        ``budget_s`` seconds (or, with ``retry=False``, as soon as a request that was sent got no usable answer: it may
+        have been carried out), EtcdRefused if etcd will never fulfil the request. Where no member can serve us or gets
+        through a TLS handshake it says so at once.
         """
         payload = json.dumps(body, separators=(",", ":"), check_circular=False).encode("ascii")
         diagnosis_s, spare_s = min(DIAGNOSIS_S, budget_s / 8), min(SPARE_S, budget_s / 8)

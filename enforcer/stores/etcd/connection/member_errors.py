@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The errors of etcd members that can serve no request at all, and their remedies.
 
-Such a member has not looked at the request. So the next member may get it, even if it must not be carried out twice.
+Such a member has not processed the request. So the next member may get it, even if it must not be carried out twice.
 
 ================================  ==========================================================================
 the member                        says

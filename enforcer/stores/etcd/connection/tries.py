@@ -89,4 +89,4 @@ class HedgedTries(Generic[T]):
 def _cancel(tasks: Iterable[asyncio.Future[Any]]) -> None:
     for task in tasks:
         if not task.cancel() and not task.cancelled():
-            task.exception()  # or asyncio logs that nobody has looked at it
+            task.exception()  # or asyncio logs that nobody has retrieved it

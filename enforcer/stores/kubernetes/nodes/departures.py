@@ -7,8 +7,9 @@ renewal ends the retirement.
 
 The label ``settled`` proves the silence: a watcher writes it after a ttl (``taints.py``), and each renewal removes it.
 
-Each node looks after the settled sessions between itself and the next node on the ring that does so too. So it covers
-for older versions, and no session is read by all nodes. A node that is refused a disk looks at those in its way sooner.
+Each node handles the settled sessions between itself and the next node on the ring that does so too. So it covers
+for older versions, and no session is read by all nodes. A node that is refused a disk checks those that block it
+sooner.
 """
 
 from __future__ import annotations

@@ -1,20 +1,20 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Groups the nodes that see a LUN by their *guard mode* on it (``stances`` in the records). No I/O.
 
-One node of each stance is enough to tell whether a LUN is protected. There are few stances, whatever the number of
+One node of each guard mode is enough to decide whether a LUN is protected. There are few modes, whatever the number of
 nodes: the letters of ``GuardLevel``, and the words below. A node that guards parts of a LUN adds its policy to the
 letter.
 
-These fields of a NodeDisk count only while it has a state, because an older version keeps them without a look:
+These fields of a NodeDisk count only while it has a state, because an older version keeps them without reading them:
 
 =======  ===============================================================================================================
-stances  all of its stances, and ``silent`` while it misses a node; each is a label too
-knows    for each stance, the LUNs on which it knows another node with it: a hexadecimal mask over the sorted names
+stances  all of its guard modes, and ``silent`` while it misses a node; each is a label too
+knows    for each guard mode, the LUNs on which it knows another node with it: a hexadecimal mask over the sorted names
 misses   the nodes that it watches, and that have fallen silent
 =======  ===============================================================================================================
 
-A node without a state, such as one of 0.3.0, names in ``shared`` the LUNs that it knows any other node to see. It tells
-each node that lacks a LUN there. So a node with a state names only those on which it knows a node without one.
+A node without a state, such as one of 0.3.0, names in ``shared`` the LUNs that it knows any other node to see. It
+notifies each node that lacks a LUN there. So a node with a state names only those on which it knows a node without one.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ UNKNOWN = "unknown"  # it has no state
 SILENT = "silent"  # it has no session, or its state is of an earlier boot
 DEPARTED = "departed"  # it is silent, and its Node was deleted
 DETACHED = "detached"
-_NOT_READY = "not-ready"  # beside its guard: it could not take the LUN over, so its holder must hear of one such node
+_NOT_READY = "not-ready"  # beside its guard: it could not take the LUN over, so its holder must know of one such node
 _NO_DISK = "none"  # the name is a former one
 _OPEN = "open"  # it lists parts, and enforces on none
 _UNGUARDED = (UNKNOWN, DETACHED, _NOT_READY, _NO_DISK, GuardLevel.OFF, GuardLevel.AUDIT)
 
-LunGuardMode = tuple[str, str]  # a LUN, and a stance on it
+LunGuardMode = tuple[str, str]  # a LUN, and a guard mode on it
 
 
 @dataclass(frozen=True, slots=True)

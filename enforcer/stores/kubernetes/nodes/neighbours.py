@@ -47,7 +47,7 @@ from enforcer.util.clock import boot_ns
 
 MAX_SINGLE_LISTS = 32  # for more new LUNs than this, one list of all records costs less than a list for each
 _NOTIFY_NS = 150 * SECOND_NS  # five sweeps
-_AWAY_NS = 120 * SECOND_NS  # without a refresh; then this node may have missed what it was told
+_AWAY_NS = 120 * SECOND_NS  # without a refresh; then this node may have missed a notification
 _SPREAD_NS = 300_000_000  # for each record of a list: after an outage, not all nodes may list at once
 
 _SharersByNode = dict[str, Sharer]
@@ -83,9 +83,9 @@ class NeighbourTracker:
         self._choice = _NeighbourChoice()
         self._announced = frozenset[LunGuardMode]()  # the news for which the others were listed
         self._uid = ""  # of the record in which that news stood
-        self._sought = set[LunGuardMode]()  # stances whose last known node has gone
+        self._sought = set[LunGuardMode]()  # guard modes whose last known node has gone
         self._notify_until: dict[str, int] = {}  # node -> until when
-        self._other_notifiers: dict[LunGuardMode, str] = {}  # the node that tells this news instead of this one
+        self._other_notifiers: dict[LunGuardMode, str] = {}  # the node that publishes this news instead of this one
         self._largest_list = 0
         self._refreshed_ns = boot_ns()
         self._list_again_ns = 0
@@ -167,7 +167,7 @@ class NeighbourTracker:
                 continue
             absence = await self._absence(found[node]) if me.has_state else ""
             if absence == DEPARTED:
-                new = {(lun, DEPARTED) for lun in common}  # it must not stand for the others with its stance
+                new = {(lun, DEPARTED) for lun in common}  # it must not stand for the others with its guard mode
             elif absence == SILENT:
                 if watched := luns_of(new & guards).difference(*choice.misses.values()):
                     choice.misses[node] = watched
@@ -226,7 +226,7 @@ class NeighbourTracker:
         notifier_of = {each: await self._find_notifier(each, notifiers) for each in news}
         self._other_notifiers = {each: node for each, node in self._other_notifiers.items() if each not in news}
         to_notify = set(await self._watchers(news & me.guarding_modes, found))
-        to_notify |= _nodes_to_compare(me, found)  # each of them must answer, whatever its stance
+        to_notify |= _nodes_to_compare(me, found)  # each of them must answer, whatever its guard mode
         for node, other in found.items():
             for each in other.lacks(news):
                 if (notifier := notifier_of[each]) is not None and node in notifier.tells:

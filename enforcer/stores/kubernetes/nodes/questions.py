@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A new writer of a shared disk asks the other holders whether their pods still exist. Only a pod's node can read it.
 
-The asker writes a random id into its NodeDisk, with a label for each holder. A holder looks for that label in each
+The asker writes a random id into its NodeDisk, with a label for each holder. A holder searches for that label in each
 round, and answers in its own NodeDisk. So an answer is younger than its question, and no clocks are compared.
 """
 
@@ -34,7 +34,7 @@ _MAX_CHARACTERS = 200  # of an answer
 class PodQuestions:
     """Asks and answers the questions about pods.
 
-    An answer is "" if all is well, and otherwise a clause for people. Every method raises StoreUnavailable.
+    An answer is "" if there is no objection, and otherwise a clause for people. Every method raises StoreUnavailable.
     """
 
     def __init__(self, parts: StoreParts) -> None:
@@ -61,7 +61,7 @@ class PodQuestions:
     async def ask(self, holders: Sequence[HeldLease], until_ns: int) -> Denied | None:
         """Ask these holders, and wait until that time of the boot clock.
 
-        It returns a refusal, unless all is well with each.
+        It returns a refusal, unless none of them objects.
         """
         if stranded := _refusal_if_stranded(holders):
             return stranded
@@ -89,7 +89,7 @@ class PodQuestions:
                 record = NodeDisk.read(stored) if stored else None
                 copies = record.copies.get(held.lease.resource.lun, ()) if record else ()
                 if record is None or lease_identity(held.lease) not in map(lease_identity, copies):
-                    uncertain = True  # it may be giving its lease back, and will not answer then
+                    uncertain = True  # it may be releasing its lease, and will not answer then
                 elif answer := _answer_in(record, question):
                     return _objection(held, answer, "its kubelet must end that use")
                 elif answer is not None:

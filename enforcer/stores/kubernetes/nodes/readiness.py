@@ -3,8 +3,8 @@
 
 It must have its session, the store must not be stopped, and the others must have had the chance to stop it.
 
-A node that was away cannot tell a restored copy from the real store, because it has seen nothing that the copy lacks.
-So it waits with its first grant until every running keeper has renewed once, and every daemon has had a round.
+A node that was away cannot distinguish a restored copy from the real store, because it has seen nothing that the copy
+lacks. So it waits with its first grant until every running keeper has renewed once, and every daemon has had a round.
 """
 
 from __future__ import annotations

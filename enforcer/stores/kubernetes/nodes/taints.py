@@ -12,7 +12,7 @@ boot clock.
 
 A ward is *settled* when no taint can free anything. Then nobody reads it until it renews again.
 
-The reads come from the server's memory, and may be old. That frees nothing: the fencing reads the taint anew, and its
+The reads come from the server's memory, and may be old. That frees nothing: the fencing reads the taint again, and its
 write fails if the session has changed.
 """
 
@@ -63,10 +63,10 @@ class TaintWatcher:
         self._pause_ns = int(ttl_s / SCANS_PER_TTL * SECOND_NS)
         self._run_dir = run_dir
         self._within = ring.FULL_CIRCLE >> 12  # it widens, so that no start lists a large cluster
-        self._has_suspects = False  # at the last look that got its list
+        self._has_suspects = False  # at the last check that got its list
         self._next_ns = 0
         self._last_error = ""
-        self._lock = asyncio.Lock()  # the metrics look too
+        self._lock = asyncio.Lock()  # the metrics check too
         self._holders: set[str] = set()  # wards that have left, and keep disks from the others
 
     async def watch(self, *, sweeps: bool) -> None:
@@ -98,7 +98,7 @@ class TaintWatcher:
         self._has_suspects = any(map(self._is_suspect, to_check))
         for ward in to_check:
             if await self._check_ward(ward, sweeps=sweeps) and await self._sessions.change(ward, labels=[ring.SETTLED]):
-                await self._disk_leases.inherit(ward.holder.node)  # last, so that a damaged one fails only one look
+                await self._disk_leases.inherit(ward.holder.node)  # last, so that a damaged one fails only one check
         return self._has_suspects
 
     async def _wards(self) -> Sequence[NodeSession]:

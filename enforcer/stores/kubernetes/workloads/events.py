@@ -151,6 +151,6 @@ class PodEventWriter:
             "lastTimestamp": now,
         }
         if await self._api.send("POST", path, event, otherwise=("AlreadyExists",)) is None:
-            # A kubelet may not read Events, but the answer to a patch tells the count.
+            # A kubelet may not read Events, but the answer to a patch contains the count.
             before = await self._api.send("PATCH", f"{path}/{name}", {"lastTimestamp": now}) or {}
             await self._api.send("PATCH", f"{path}/{name}", {"count": before.get("count", 1) + count})
