@@ -105,7 +105,7 @@ class Site:
             await self.watch.scan()
             await self.late.check_stopped_pools(self.node.now())
             await self.older.acquire_missing_leases(
-                SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources))
+                SimpleNamespace(record_conflict=lambda device, _: self.conflicts.append(device.resources))
             )
             await self.node.leases.releases.release_unused()
         return set(self.store.ours())

@@ -297,7 +297,9 @@ def test_the_other_disks_identify_the_group_of_a_damaged_one(lvm, monkeypatch, l
     def read(_groups, dev, before, start):
         return groups._read_physical_volume(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before, start)
 
-    head = SimpleNamespace(HEAD_BYTES=0, Slot=int, volume_uuid=lambda _: "near", areas=lambda _: [()], slots=slots)
+    head = SimpleNamespace(
+        HEAD_BYTES=0, MetadataSlot=int, volume_uuid=lambda _: "near", metadata_areas=lambda _: [()], read_slots=slots
+    )
     monkeypatch.setattr(groups, "label", head)
     monkeypatch.setattr(groups.GroupReader, "_read_blocking", read)
     lvm.plug()
@@ -333,6 +335,6 @@ def test_a_lease_that_a_command_has_taken_is_waited_for_only_a_moment(lvm, waite
     """It still names the command while a mount keeps it."""
     lease = lvm.store.hold(X_HERE, facts={"comm": "lvcreate", "kind": "write-open"})
     found = SimpleNamespace(device=SimpleNamespace(resources=(X_HERE,)))
-    request = SimpleNamespace(found=found, entry=SimpleNamespace(asked_ns=boot_ns() - waited_ns))
+    request = SimpleNamespace(resolved=found, entry=SimpleNamespace(asked_ns=boot_ns() - waited_ns))
     refusal = SimpleNamespace(blocking=(HeldLease(lease, Liveness.LIVE),))
     assert run(volume_uses.is_blocker_leaving(request, refusal)) is waits_on
