@@ -38,7 +38,7 @@ from enforcer.kernel.tables import Tables
 attached = program._load_and_attach(Path(path) if path else program.object_path()) if attach else None
 if attached and not path:
     tables = Tables(attached.maps)
-    tables.fstype("tmpfs", abi.FsHandling.PASS)
+    tables.set_fstype("tmpfs", abi.FsHandling.PASS)
     tables.configure(enforce=1, types_asked=asked)
 Path(where).mkdir(exist_ok=True)
 command = ["/run/timed", "mount", str(count), "none", where, "tmpfs"]

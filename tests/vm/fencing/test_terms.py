@@ -23,7 +23,7 @@ import fcntl, importlib, sys
 sys.path.insert(0, "")
 import enforcer.keeper.duties, enforcer.revoker.serving
 from enforcer.stores.etcd.connection import access
-from enforcer.stores.etcd import verifying_client as same_cluster, session
+from enforcer.stores.etcd import session, verifying_client
 program = importlib.import_module(f"enforcer.{sys.argv[1]}.main")
 with open(f"/run/enforcer/{sys.argv[1]}.lock") as lock:
     open("/run/loaded", "w").close()

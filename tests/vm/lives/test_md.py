@@ -26,7 +26,8 @@ AS_UNSTARTED = f"""PYTHONPATH={CHECKOUT} python3 -c '
 from pathlib import Path
 from enforcer.kernel import abi, tables
 gate = tables.open_pinned(Path("/sys/fs/bpf/enforcer"))
-gate.guard.put(9 << 20 | {{minor}}, abi.Guard(state=abi.GuardState.UNGUARDED, flags=abi.GuardFlag.UNSTARTED))'"""
+entry = abi.GuardTableEntry(state=abi.GuardState.UNGUARDED, flags=abi.GuardFlag.UNSTARTED)
+gate.guard.put(9 << 20 | {{minor}}, entry)'"""
 
 
 @contextlib.contextmanager

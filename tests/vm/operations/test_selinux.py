@@ -165,9 +165,9 @@ def test_the_next_daemon_replaces_a_mount_without_the_label(pair: Confining) -> 
 
 def test_the_running_policy_shows_what_sanlock_may_end(pair: Confining) -> None:
     program = """
-from enforcer.cli.doctor.sanlock_checks import of_signals
+from enforcer.cli.doctor.sanlock_checks import signal_warnings
 for domain in ("initrc_t", "sanlock_t"):
-    print([*of_signals("system_u:system_r:sanlock_t:s0", f"system_u:system_r:{domain}:s0")])
+    print([*signal_warnings("system_u:system_r:sanlock_t:s0", f"system_u:system_r:{domain}:s0")])
 """
     done = pair.two.run(f"cd {CHECKOUT}; {sys.executable} -", 120, stdin=program.encode(), check=True)
     daemon, itself = done.out.splitlines()

@@ -33,8 +33,8 @@ sync
 AS_GUEST = """
 import sys
 from enforcer.daemon.main import main
-from enforcer.storage.reservations import targets as _targets
-_targets.is_passed_through = lambda *_: True
+from enforcer.storage.reservations import targets
+targets.is_passed_through = lambda *_: True
 sys.exit(main())
 """
 REGISTERED = "cat /sys/kernel/config/target/core/iblock_0/lun/pr/res_pr_registered_i_pts"
@@ -49,9 +49,9 @@ result = target.attach("renamed", 2, "iscsi", 1, 1)
 """
 EVIDENCE = """
 from pathlib import Path
-from enforcer.storage.reservations.targets import is_passed_through, sign_of_lio
+from enforcer.storage.reservations.targets import is_passed_through, lio_evidence
 result = {
-    (disk / "device/vendor").read_text().strip(): [f(Path("/"), disk.name) for f in (sign_of_lio, is_passed_through)]
+    (disk / "device/vendor").read_text().strip(): [f(Path("/"), disk.name) for f in (lio_evidence, is_passed_through)]
     for disk in Path("/sys/block").glob("sd*")
 }
 """

@@ -14,13 +14,13 @@ from tools.lab.machines.vm import Node
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
 import errno
-from enforcer.kernel.selftest.access_methods import WAYS, Subject, Way
+from enforcer.kernel.selftest.access_methods import ACCESS_METHODS, AccessMethod, SelfTestTarget
 from enforcer.model.disks.resource import DevNum
 
-go = next(way.go for way in WAYS if way.name == "md array member")
-unknown = Way("", go, errno.EAGAIN)  # the gate's answer to a member that it does not know
+action = next(each.action for each in ACCESS_METHODS if each.name == "md array member")
+unknown = AccessMethod("", action, errno.EAGAIN)  # the gate's answer to a member that it does not know
 for _ in range(150):
-    assert unknown.tried(Subject(b"", DevNum(4095, 1), b"", b"")) == errno.EAGAIN
+    assert unknown.attempt(SelfTestTarget(b"", DevNum(4095, 1), b"", b"")) == errno.EAGAIN
 """
 
 

@@ -37,13 +37,14 @@ OTHERS_SEE_A_USE = """
 import os, sys
 sys.path.insert(0, checkout)
 from pathlib import Path
-from enforcer.keeper.watchdog_feeding import used
+from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel.tables import open_pinned
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.daemon.offline.claims import is_claimed
 pins, number = Path("/sys/fs/bpf/enforcer"), os.stat(path).st_rdev
-result = [used(open_pinned(pins)), is_claimed(DiskAccess(), pins, DevNum(os.major(number), os.minor(number)))]
+dev = DevNum(os.major(number), os.minor(number))
+result = [has_guarded_use(open_pinned(pins)), is_claimed(DiskAccess(), pins, dev)]
 """
 READS_AGAIN = """
 import os, subprocess, sys
@@ -52,7 +53,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage.usage import scan as usage
 def left(path):
     number = os.stat(path).st_rdev
-    return [each.sentence() for each in usage.read_again(found[DevNum(os.major(number), os.minor(number))])]
+    return [each.describe() for each in usage.recheck(found[DevNum(os.major(number), os.minor(number))])]
 with open(opened, "r+b"):
     found = usage.scan()
     result = [left(mounted), left(opened)]
