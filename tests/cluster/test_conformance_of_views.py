@@ -24,15 +24,15 @@ def manager(request: pytest.FixtureRequest) -> Manager:
     return Nothing() if request.param == "none" else Pacemaker(request.getfixturevalue("three_nodes"))
 
 
-def says(watch: Watch, stance: str, word: str = "", *, within_s: float) -> None:
-    """Wait until the view takes that stance, from now on."""
+def says(watch: Watch, kind: str, word: str = "", *, within_s: float) -> None:
+    """Wait until the view has an opinion of that kind, from now on."""
     seen = len(watch.lines)
 
     def there() -> bool:
-        return any(line.get("stance") == stance and word in str(line["reason"]) for line in watch.lines[seen:])
+        return any(line.get("kind") == kind and word in str(line["reason"]) for line in watch.lines[seen:])
 
     try:
-        wait_for(f"{stance}: {word} on {watch.node.name}", there, within_s)
+        wait_for(f"{kind}: {word} on {watch.node.name}", there, within_s)
     except LabError as error:
         raise AssertionError(f"{error}; it said {watch.said(max(0, seen - 1))}") from None
 
@@ -50,7 +50,7 @@ def between(watch: Watch, began: float, ended: float = math.inf) -> list[dict[st
 @pytest.mark.parametrize("manager", MANAGERS, indirect=True)
 def test_where_all_is_well_nobody_objects_to_a_device_that_nobody_manages(manager: Manager) -> None:
     for answer in manager.ask():
-        assert answer["stance"] == "no objection", answer
+        assert answer["kind"] == "no objection", answer
         assert answer["quorum"] in ("held", "none"), answer
         assert answer["reason"] and answer["health"]
         assert float(str(answer["took"])) < SILENCE_S
@@ -75,7 +75,7 @@ def test_a_fault_is_objected_to_as_long_as_it_lasts_and_its_end_is_notified(mana
             says(watch, "no objection", within_s=RECOVERY_S)
             assert all(float(str(line["took"])) < SILENCE_S for line in watch.lines if "took" in line)
             meanwhile = between(watch, began, ended)
-            assert {line["stance"] for line in meanwhile} <= {"objects"}, meanwhile
+            assert {line["kind"] for line in meanwhile} <= {"objects"}, meanwhile
             if fault is Fault.NO_QUORUM:
                 assert {line["quorum"] for line in meanwhile} == {"lost"}, meanwhile
     finally:

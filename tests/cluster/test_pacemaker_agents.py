@@ -151,5 +151,5 @@ def test_guests_and_bundles_that_are_stopped_stop_nothing(three_nodes: Lab) -> N
         offline = {"guest", "box-0"}
         wait_for("guests that are offline", lambda: offline <= three_nodes.offline(node))
         said = node.ask(NOT_MANAGED)
-        assert said["stance"] == "no objection" and "refused" not in str(said["health"]), said
+        assert said["kind"] == "no objection" and "refused" not in str(said["health"]), said
     three_nodes.close()  # without its resource, a guest can stay listed as a node that nobody has fenced

@@ -50,11 +50,11 @@ def test_a_managed_filesystem_is_for_the_clusters_own_agent(lab: Lab) -> None:
     """It mounted it, so the view vouched for that; nobody else may, on the node where it is and on the others."""
     active, other, _ = roles(lab)
     here, there = active.ask(lab.device), other.ask(lab.device)
-    assert (here["stance"], here["reason"]) == (
+    assert (here["kind"], here["reason"]) == (
         "objects",
         "fs_lun7 is active here, and only the cluster's own agent may use it",
     )
-    assert (there["stance"], there["reason"]) == ("objects", f"fs_lun7 is active on {active.name}")
+    assert (there["kind"], there["reason"]) == ("objects", f"fs_lun7 is active on {active.name}")
     assert (there["holder"], there["quorum"]) == (active.name, "held")
 
 
@@ -73,7 +73,7 @@ def test_the_clusters_own_start_is_known_where_no_role_shows_it(lab: Lab) -> Non
     for watch in watches:
         watch.until("fs_lun7 is active")
         assert not any("starting" in sentence for sentence in watch.said()), watch.said()
-        assert {line["stance"] for line in watch.lines if "stance" in line} == {"objects"}, watch.said()
+        assert {line["kind"] for line in watch.lines if "kind" in line} == {"objects"}, watch.said()
         watch.close()
     active.run("crm_standby", "-D", "-N", active.name)
     active.run("crm_attribute", "-t", "op_defaults", "-n", "record-pending", "-D")
@@ -85,7 +85,7 @@ def test_standby(lab: Lab) -> None:
     wait_for("the resource to move", lambda: lab.active() not in ("", active.name))
     where = lab.active()
     assert active.ask(lab.device)["reason"] == f"fs_lun7 is active on {where}"
-    assert active.ask(NOT_MANAGED)["stance"] == "no objection"
+    assert active.ask(NOT_MANAGED)["kind"] == "no objection"
     other.run("crm_resource", "-r", "fs_lun7", "--meta", "-p", "target-role", "-v", "Stopped")
     wait_for("the resource to stop", lambda: lab.instance(active)[0] == "Stopped")
     assert "in standby" in str(active.ask(lab.device)["reason"])
@@ -100,11 +100,11 @@ def test_maintenance(lab: Lab) -> None:
     property_of(active, "maintenance-mode", "true")
     wait_for("maintenance", lambda: "in maintenance" in str(other.ask(lab.device)["health"]))
     assert other.ask(lab.device)["reason"] == f"fs_lun7 is active on {active.name}"
-    assert active.ask(lab.device)["stance"] == "no objection"
+    assert active.ask(lab.device)["kind"] == "no objection"
     alone = active.ask(lab.device, store="no")
-    assert alone["stance"] == "objects" and "no lease store" in str(alone["reason"])
+    assert alone["kind"] == "objects" and "no lease store" in str(alone["reason"])
     property_of(active, "maintenance-mode", "false")
-    wait_for("no maintenance", lambda: active.ask(lab.device)["stance"] == "objects")
+    wait_for("no maintenance", lambda: active.ask(lab.device)["kind"] == "objects")
 
 
 def test_the_active_node_is_cut(lab: Lab) -> None:
@@ -131,8 +131,8 @@ def test_the_active_node_is_cut(lab: Lab) -> None:
     assert any(line.get("pushed") is False for line in watched[active.name].lines)
     confirmed = [line["fenced"] for line in observer.lines if "fenced" in line]
     assert {*confirmed[-1]} - {*confirmed[0]} == {active.name}, "confirmed by Pacemaker, so its leases can go"
-    assert {line["stance"] for line in observer.lines if "stance" in line} == {"objects"}
-    assert {line["stance"] for line in watched[active.name].lines if "stance" in line} == {"objects"}
+    assert {line["kind"] for line in observer.lines if "kind" in line} == {"objects"}
+    assert {line["kind"] for line in watched[active.name].lines if "kind" in line} == {"objects"}
     for watch in watches:
         watch.close()
     lab.power.hold_s = 0.0
@@ -152,7 +152,7 @@ def test_corosync_that_hangs_and_fencing_that_fails_until_it_is_confirmed_by_han
     assert "fencing not confirmed" in str(others.lines[-1]["reason"])
     victim.signal("corosync", signal.SIGKILL)
     own.until("corosync is not running", SILENCE_S)
-    assert {line["stance"] for line in own.lines[1:] if "unknown" in str(line.get("reason"))} == {"objects"}
+    assert {line["kind"] for line in own.lines[1:] if "unknown" in str(line.get("reason"))} == {"objects"}
     third.run("stonith_admin", "--confirm", victim.name)
     others.until("does not manage it")
     for watch in (own, others):
@@ -209,8 +209,8 @@ def test_two_nodes_without_stonith_are_quorate_on_both_sides_and_permit_on_none(
     place = tmp_path_factory.mktemp("two")
     with loop_device(place) as device, Lab(place, device, count=2, stonith=False, root=root) as lab:
         watches = [node.watch(NOT_MANAGED) for node in lab.nodes]
-        assert [watch.lines[-1]["stance"] for watch in watches] == ["no objection"] * 2
+        assert [watch.lines[-1]["kind"] for watch in watches] == ["no objection"] * 2
         lab.nodes[0].cut()
         for watch, peer in zip(watches, reversed(lab.nodes), strict=True):
             watch.until(f"fencing not confirmed for {peer.name}")
-            assert (watch.lines[-1]["stance"], watch.lines[-1]["quorum"]) == ("objects", "held")
+            assert (watch.lines[-1]["kind"], watch.lines[-1]["quorum"]) == ("objects", "held")

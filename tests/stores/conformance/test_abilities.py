@@ -109,21 +109,21 @@ async def all_read_a_roster(c: Cluster, _place: Path) -> None:
 async def all_read_a_use_until_it_ends(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     for uses in ((USE,), ()):
-        await two.store.conflict_board().post(uses)
-        assert await one.store.conflict_board().read() == uses
+        await two.store.conflict_board().publish_conflicts(uses)
+        assert await one.store.conflict_board().read_conflicts() == uses
 
 
 async def a_look_has_the_uses(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
-    await two.store.conflict_board().post([USE])
-    assert (await read_snapshot(one.store)).uses() == (USE,)
+    await two.store.conflict_board().publish_conflicts([USE])
+    assert (await read_snapshot(one.store)).posted_conflicts() == (USE,)
 
 
 async def all_read_a_mount(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     mount = GuardedMount("8:1@1", "8:1", "sdb", ("a",), "ext4", False, ("/srv",), "then", MountedBy("", "mount", 0))
-    await two.store.mount_board().post({mount.id: mount})
-    assert (await one.store.mount_board().read())["node-2"].mounts == (mount,)
+    await two.store.mount_board().publish_mounts({mount.id: mount})
+    assert (await one.store.mount_board().read_mounts())["node-2"].mounts == (mount,)
 
 
 async def a_retired_node_is_forgotten(c: Cluster, _place: Path) -> None:
