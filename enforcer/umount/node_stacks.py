@@ -52,7 +52,7 @@ class DaemonSnapshot:
 
 
 class NodeStacks:
-    """A snapshot that implements ``release.NodeView``.
+    """A snapshot that implements ``release_planner.NodeView``.
 
     ``ending`` are the filesystems that count as unmounted.
 

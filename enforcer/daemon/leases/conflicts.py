@@ -3,7 +3,7 @@
 
 It happens to filesystems that were mounted without a request: enforcerd was off, the gate was out of force, or the rule
 came later. A use that has begun cannot be refused any more. So the node that lacks the lease publishes the conflict on
-the board (``cluster/board.py``), from which the others learn what no lease shows. The holder reports it as well, and
+the board (``conflict_board.py``), from which the others learn what no lease shows. The holder reports it as well, and
 all nodes refuse new uses. That includes the holder, because what it would mount may be destroyed already.
 
 It also happens if both nodes of a hand-over write. Both have a lease then, so the publishing node is among the holders.

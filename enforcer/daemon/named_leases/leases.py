@@ -4,8 +4,9 @@
 They work like all leases: the same store, session, tokens and takeover. They differ in what has to end before a
 release: not the use of a device, but the command that runs under the lease, with all that it has started.
 
-Every lease is written to a file before the store is asked, and stays there until it is released (``lost/named.py``). So
-a restarted daemon knows their owners, and the revoker can stop the commands without the daemon.
+Every lease is written to a file before the store is asked, and stays there until it is released
+(``node/named_lease_file.py``). So a restarted daemon knows their owners, and the revoker can stop the commands
+without the daemon.
 
 For the store, two processes of one node are one holder. The entries kept here decide between them.
 """

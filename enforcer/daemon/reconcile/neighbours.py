@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Exchange with the other nodes, through the lease store, which LUNs each one sees.
 
-Each also publishes what it knows of them (``model/disk_facts.py``).
+Each also publishes what it knows of them (``model/disks/disk_facts.py``).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 """The wait of a caller whose rule has no ``wait``. It lasts while the holder is releasing.
 
 The use on the other node may have ended just before the caller came. So the holder first gets a grace period to release
-the lease, or to announce that in a note (``volumes/letting_go.py``). If it does neither, the disk is in use.
+the lease, or to announce that in a note (``release_notices.py``). If it does neither, the disk is in use.
 """
 
 from __future__ import annotations

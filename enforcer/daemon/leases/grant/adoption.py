@@ -68,7 +68,7 @@ def _adoption_note(lease: Lease) -> AdoptionNote:
 def is_disk(resource: ResourceId) -> bool:
     """Return True for the resource of a disk, or of a pool, which goes with its disks.
 
-    Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``.
+    Names belong to ``daemon/named_leases/``, wishes to ``daemon/leases/wishes.py``.
 
     A pool goes with its disks.
     """
