@@ -165,6 +165,7 @@ class Denied:
     join_wait_reason: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
+    ends_with_session: bool = False  # those nodes block only while they have a session, which outlasts a death
     needs_rebuild: bool = False  # the store is stopped until somebody rebuilds it
     needs_shared_store: bool = False  # other nodes see the LUN, and the store knows this node alone
 

@@ -348,4 +348,5 @@ def _refusal(found: Sequence[_PeerUse]) -> Denied:
         remedy=remedy,
         users=tuple(each.as_lease() for each in found),
         may_be_over=all(each.live and not (each.system or each.old_version) for each in found),
+        ends_with_session=all(each.old_version for each in found),
     )

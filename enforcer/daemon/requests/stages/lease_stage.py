@@ -169,7 +169,7 @@ class LeaseStage:
         elif self._fencer is not None and request.decision.mode is not RuleMode.AUDIT:
             denied = self._fencer.fence_blockers(denied)
         refusal = self._refusal(request, denied)
-        if denied.blocking and takes_over and (min_wait_s := agents_wait_s(request)):
+        if (denied.blocking or denied.ends_with_session) and takes_over and (min_wait_s := agents_wait_s(request)):
             # The holder was stopped or fenced.
             return RetryableRefusal(refusal, step=self._wait_step(denied), min_wait_s=min_wait_s)
         if denied.users:
@@ -185,6 +185,8 @@ class LeaseStage:
 
     def _wait_step(self, denied: Denied) -> Step:
         """Name the wait for the next try."""
+        if denied.ends_with_session:
+            return "the end of the session of {}", denied.users[0].lease.holder.node
         node = denied.blocking[0].lease.holder.node if denied.blocking else "another use"
         if self._fencer is not None and self._fencer.is_fencing_on_demand(node):
             return "the fence agent of {}", node
