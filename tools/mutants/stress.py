@@ -181,7 +181,7 @@ NAME_MUTANTS = (
         "keeper-grows",
         "The keeper stays below 30 MB.",
         "enforcer/keeper/main.py",
-        "    sys.exit(main())\n",
+        "        _stay_small(chosen.store.endpoints)\n",
         "",
         f"{FIGURES}::test_the_processes_stay_small",
     ),
@@ -214,7 +214,7 @@ ETCD_MUTANTS = (
         "enforcer/keeper/duties.py",
         "                self._write_deadline(session.deadline_ns if ours else None)\n"
         "                await asyncio.sleep(RETRY_S)\n",
-        "                self._write_deadline(boot_ns() + int(store.ttl_s * 1e9))\n"
+        "                self._write_deadline(boot_ns() + int(self._settings.store.ttl_s * 1e9))\n"
         "                await asyncio.sleep(RETRY_S)\n",
         f"{ETCD}::test_a_lease_outlives_the_session_of_its_holder",
     ),

@@ -16,7 +16,7 @@ MUTANTS = (
         "enforcer/storage/identity/resolve.py",
         "        if not names.is_multipath(layer.dm_uuid):\n",
         "        if any(each.layer and not each.layer.below and each.layer.dm_uuid for each in lower):\n"
-        "            return _Found(layer)\n"
+        "            return ResolvedLayer(layer)\n"
         "        if not names.is_multipath(layer.dm_uuid):\n",
         RESTART,
     ),
