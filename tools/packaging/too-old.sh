@@ -3,7 +3,7 @@
 refuse_too_old() { # the root directory
     pins=
     if [ -f "$1/etc/enforcer/enforcer.toml" ]; then
-        pins=$(sed -n "s/^[[:space:]]*bpffs[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1/etc/enforcer/enforcer.toml")
+        pins=$(sed -n "s/^[^#]*bpffs[\"'[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1/etc/enforcer/enforcer.toml")
     fi
     [ -d "$1${pins:-/sys/fs/bpf/enforcer}" ] || return 0
     # It reads the version from the files, because their Python may be in the middle of an upgrade.

@@ -66,10 +66,19 @@ def test_only_a_version_before_0_6_is_refused_and_only_with_its_gate(tmp_path, o
     assert not is_refused(tmp_path, new)
 
 
-def test_the_gate_is_found_where_the_settings_put_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "written",
+    [
+        '[paths]\n# bpffs = "/other"\nbpffs = "/run/pins"  # not bpffs = "/other"\n',
+        "paths.bpffs = '/run/pins'\n",
+        'paths = { bpffs = "/run/pins", run_dir = "/run/ours" }\n',
+        '[paths]\n"bpffs" = "/run/pins"\n',
+    ],
+)
+def test_the_gate_is_found_where_the_settings_put_it(tmp_path: Path, written: str) -> None:
     install(tmp_path, "deb", "0.5.0", "run/pins")
     (tmp_path / "etc/enforcer").mkdir(parents=True)
-    (tmp_path / "etc/enforcer/enforcer.toml").write_text('[paths]\n# bpffs = "/other"\nbpffs = "/run/pins"  # ours\n')
+    (tmp_path / "etc/enforcer/enforcer.toml").write_text(written)
     assert is_refused(tmp_path, "deb")
 
 
