@@ -45,7 +45,7 @@ class PeerNode:
     system: frozenset[ResourceId] = frozenset()  # it has published that its system lives there
     # It refuses what another node uses without a lease, as versions from 0.5.0 on do.
     respects_unleased_uses: bool = True
-    is_too_old: bool = False  # it is from before 0.6.0
+    is_too_old: bool = False  # its live boot runs a version before 0.6.0
     damaged: str = ""  # a record of it that cannot be read
 
     @property
@@ -109,7 +109,7 @@ def _peer(records: Sequence[NodeRecord]) -> PeerNode:
         state if state is not None and state.boot_id == newest.holder.boot_id else None,
         frozenset(use.resource for use in published.uses if use.system),
         published.unleased is not None,
-        bool(disk_facts.too_old_version(record_with_facts.luns)),
+        record_with_facts.describes_live_boot and bool(disk_facts.too_old_version(record_with_facts.luns)),
     )
 
 

@@ -185,3 +185,9 @@ class NodeRecord:
     live: bool
     damaged: str = field(default="", repr=False)  # names a record of this node that cannot be read
     luns_unknown: bool = field(default=False, repr=False)  # it is this one, so the empty ``luns`` prove nothing
+    of_earlier_boot: bool = field(default=False, repr=False)  # the holder has not yet replaced that boot's ``luns``
+
+    @property
+    def describes_live_boot(self) -> bool:
+        """True if the node is live, and has published ``luns`` in this boot."""
+        return self.live and not self.of_earlier_boot

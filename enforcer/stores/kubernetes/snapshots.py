@@ -206,7 +206,8 @@ def _node_record(holder: Holder, record: NodeDisk | None, liveness: NodeLiveness
         return NodeRecord(live or holder, "", (), bool(live), "its NodeDisk", luns_unknown=True)
     policy, entries = (record.policy, record.entries) if record else ("", ())
     damaged = "its NodeSession" if live and live.boot_id == UNREADABLE else ""
-    return NodeRecord(live or holder, policy, entries, bool(live), damaged)
+    has_rebooted = bool(live and record and live.boot_id not in (record.holder.boot_id, UNREADABLE))
+    return NodeRecord(live or holder, policy, entries, bool(live), damaged, of_earlier_boot=has_rebooted)
 
 
 def _current_conflicts(records: Iterable[NodeDisk], liveness: NodeLiveness) -> tuple[DoubleUse, ...]:

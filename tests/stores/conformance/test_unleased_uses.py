@@ -11,6 +11,7 @@ from lab_cluster import until
 from lab_waiting import LONG_S
 
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.health.peers import peers_from_records
 from enforcer.model.disks.disk_facts import PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
 
@@ -64,5 +65,28 @@ def test_a_node_before_0_6_refuses_what_it_lists_only_while_it_is_live_and_not_f
         await one.crash()
         await two.store.fence_confirm("node-1", one.holder.boot_id, "root", force=True)
         assert not await against("a")
+
+    play(cluster, scenario)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "kubernetes"], indirect=True)
+def test_a_node_that_has_booted_again_is_too_old_only_once_this_boot_says_so(cluster):
+    """These stores know of a new boot by its keeper's session, before its daemon has written anything."""
+
+    async def scenario(c):
+        async def is_too_old():
+            peers.update(records := await two.store.nodes(), 0)
+            denied = await peers.check([ResourceId("a")], Mode.EX, LONG_S, granted=False)
+            return bool(denied), any(peer.live and peer.is_too_old for peer in peers_from_records(records))
+
+        old = PublishedFacts(frozenset({"a"}), version="0.5.0").entries()
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
+        await one.store.publish(old, "digest")
+        await one.crash()
+        again = await c.boot("node-1", boot="next-boot", session="s2", after=(one.holder.boot_id,))
+        assert await is_too_old() == (False, False)
+        await again.store.publish(old, "digest")
+        assert await is_too_old() == (True, True)
 
     play(cluster, scenario)

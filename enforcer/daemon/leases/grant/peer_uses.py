@@ -146,7 +146,7 @@ class PeerUses:
         return [
             _PeerUse(x.holder, True, ResourceId(lun), False, version)
             for x in records
-            if x.live and x.holder.node != self._me.node and x.holder.boot_id not in own
+            if x.describes_live_boot and x.holder.node != self._me.node and x.holder.boot_id not in own
             if (version := too_old_version(x.luns))
             for lun in sorted(luns.intersection(x.luns))
         ]

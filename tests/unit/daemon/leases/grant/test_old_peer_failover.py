@@ -16,6 +16,7 @@ from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.remembered_cluster import RememberedCluster
 from enforcer.daemon.leases.store_health import StoreHealth
+from enforcer.health.peers import peers_from_records
 from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.lease import NodeRecord
 from enforcer.util.clock import boot_ns
@@ -41,3 +42,10 @@ def test_only_an_agent_waits_for_the_end_of_the_session(court, is_for_agent) -> 
     ]
     court.rules(SAN, deadline_s=LONG_S)
     assert refuses(court.judge(mount())[1]) is not is_for_agent
+
+
+def test_the_record_of_an_earlier_boot_does_not_make_a_starting_node_too_old() -> None:
+    old = NodeRecord(OTHER, "digest", tuple(PublishedFacts(frozenset({B.lun}), version="0.5.0").entries()), live=True)
+    starting = NodeRecord(replace(OTHER, boot_id="next-boot"), "", (), live=True)
+    assert [peer.is_too_old for peer in peers_from_records([old])] == [True]
+    assert [peer.is_too_old for peer in peers_from_records([replace(old, live=False), starting])] == [False]
