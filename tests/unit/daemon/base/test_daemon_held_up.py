@@ -91,7 +91,7 @@ from enforcer.daemon.base import workers
 
 async def serve():
     loop = asyncio.get_running_loop()
-    loop.set_default_executor(workers.Workers())
+    loop.set_default_executor(workers.WorkerPool())
     loop.run_in_executor(None, time.sleep, {HANG_S})
 
 def run(_options):

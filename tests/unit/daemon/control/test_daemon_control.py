@@ -94,7 +94,7 @@ class Served:
 def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Served:
     made = Served(tmp_path)
     monkeypatch.setattr(server, "_uid", made.uid_of)
-    for limit in "ASK_S", "TAKE_S":
+    for limit in "REQUEST_TIMEOUT_S", "SEND_TIMEOUT_S":
         monkeypatch.setattr(server, limit, HANG_S)  # met only where a test lets time pass
     return made
 

@@ -57,7 +57,7 @@ def test_a_caller_is_answered_while_the_command_of_a_lost_lease_cannot_be_killed
     monkeypatch.setattr(cgroups, "remove", lambda _: ended)
     monkeypatch.setattr(cgroups, "mark_lost", lambda _: None)
     monkeypatch.setattr(cgroups, "kill", lambda _: None)
-    for pause in ("KILLED_S", "GRACE_S", "AGAIN_S"):
+    for pause in ("KILLED_S", "GRACE_S", "RETRY_S"):
         monkeypatch.setattr(leases, pause, 0.01)
 
     async def scenario():

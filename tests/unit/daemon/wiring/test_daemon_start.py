@@ -149,7 +149,7 @@ def test_an_error_in_the_settings_does_not_keep_the_gate_in_force(tmp_path: Path
         (tmp_path / "pins/links").mkdir(parents=True)
     usual = (
         f"{ROOT_HERE}; from enforcer import settings as s; s.DEFAULT_PATH = '{file}';"
-        f"usual = s.Paths(run_dir='{tmp_path}/run', bpffs='{tmp_path}/pins'); s.Paths = lambda: usual"
+        f"usual = s.PathSettings(run_dir='{tmp_path}/run', bpffs='{tmp_path}/pins'); s.PathSettings = lambda: usual"
     )
     done = run("enforcerd", "--detach", before=usual)
     assert done.returncode == (Exit.OK if pinned else Exit.NOT_CONFIGURED), done.stderr
