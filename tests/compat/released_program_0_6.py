@@ -76,7 +76,7 @@ async def kubernetes_objects(items: list[Any]) -> Any:
 
 def comparison(run_dir: Path) -> KeyComparison:
     """The keys of other nodes that this boot has seen."""
-    return KeyComparison(Mock(me=Mock(boot_id=BOOT)), Mock(), Mock(), Mock(place=run_dir), Mock(), Mock())
+    return KeyComparison(Mock(me=Mock(boot_id=BOOT)), Mock(), Mock(), Mock(directory=run_dir), Mock(), Mock())
 
 
 def _hold(root: Path) -> dict[str, object]:

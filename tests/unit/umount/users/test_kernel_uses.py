@@ -25,7 +25,7 @@ class Lists:
         self.file.write_text("")
         self.mounts = NamespaceMounts(read_all(Path("/proc"), ()))
         filesystems = by_path(bytes(self.file), self.mounts).filesystems
-        self.scan_uses = KernelUses(ExpandedSubject(filesystems, frozenset({DISK})), self.mounts, self.root)
+        self.uses = KernelUses(ExpandedSubject(filesystems, frozenset({DISK})), self.mounts, self.root)
 
     def write(self, path: str, text: str) -> None:
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
@@ -40,7 +40,7 @@ def lists(tmp_path: Path) -> Lists:
 def test_a_swap_file(lists: Lists) -> None:
     name = str(lists.file).replace(" ", r"\040")
     lists.write("proc/swaps", f"Filename\t\t\t\tType\t\tSize\n{name} file 1024 0 -2\n/proc/version file 1 0 -3\n")
-    assert [str(use) for use in lists.scan_uses.swap()] == [f"{lists.file} is active swap"]
+    assert [str(use) for use in lists.uses.swap()] == [f"{lists.file} is active swap"]
 
 
 def test_an_nfs_export(lists: Lists) -> None:
@@ -49,7 +49,7 @@ def test_an_nfs_export(lists: Lists) -> None:
         "proc/fs/nfsd/exports",
         f"# Version 1.1\n# Path Client(Flags) # IPs\n{name}\t10.0.0.0/8(rw,sync)\n/proc\t*(ro)\n",
     )
-    assert [str(use) for use in lists.scan_uses.nfs_exports()] == [f"the NFS server exports {lists.file} to 10.0.0.0/8"]
+    assert [str(use) for use in lists.uses.nfs_exports()] == [f"the NFS server exports {lists.file} to 10.0.0.0/8"]
 
 
 def test_scsi_targets(lists: Lists) -> None:
@@ -65,7 +65,7 @@ def test_scsi_targets(lists: Lists) -> None:
     )
     lists.write(f"{core}/fileio_0/image/udev_path", f"{lists.file}\n")
     lists.write(f"{core}/alua/lu_gps/default_lu_gp/lu_gp_id", "0\n")
-    assert [str(use) for use in lists.scan_uses.scsi_targets()] == [
+    assert [str(use) for use in lists.uses.scsi_targets()] == [
         f"the SCSI target (LIO) serves {lists.file} as fileio_0/image",
         "the SCSI target (LIO) serves /dev/x as iblock_0/mine",
     ]
@@ -77,11 +77,11 @@ def test_nvme_targets(lists: Lists) -> None:
         lists.write(f"{place}/{number}/device_path", f"{path}\n")
         lists.write(f"{place}/{number}/enable", f"{enabled}\n")
     said = f"the NVMe target serves {lists.file} as nqn.2026-01.org:a namespace 1"
-    assert [str(use) for use in lists.scan_uses.nvme_targets()] == [said]
+    assert [str(use) for use in lists.uses.nvme_targets()] == [said]
 
 
 @pytest.mark.parametrize(
     "look", [KernelUses.swap, KernelUses.nfs_exports, KernelUses.scsi_targets, KernelUses.nvme_targets]
 )
 def test_without_its_list_there_is_no_use(lists: Lists, look: Look) -> None:
-    assert list(look(lists.scan_uses)) == []
+    assert list(look(lists.uses)) == []
