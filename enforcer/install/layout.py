@@ -20,6 +20,7 @@ EARLY = f"{UNITS}/enforcerd.service.d/10-early.conf"
 NOT_EARLY = "/etc/systemd/system/enforcerd.service.d/10-early.conf"  # the administrator's, in its place
 ON_ZFS = f"{UNITS}/enforcerd.service.d/10-on-zfs.conf"
 GENERATOR = "/usr/lib/systemd/system-generators/enforcer-fstab-generator"
+EARLY_COPY = "/usr/lib/enforcer/early/enforcer"  # the modules that the generator runs
 CHART_GENERATOR = "/etc/systemd/system-generators/enforcer-fstab-generator"
 CHART_HOME = "/opt/mount-enforcer-chart"
 SETTINGS, POLICY = "/etc/enforcer/enforcer.toml", "/etc/enforcer/policy.d"
@@ -31,7 +32,7 @@ _SOURCES = _IN_WHEEL if _IN_WHEEL.is_dir() else _PACKAGE.parent
 _POLICY = _PACKAGE / "policy/shipped" if _IN_WHEEL.is_dir() else _SOURCES / "policy"
 KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kubernetes" installs it
 # These run before the package may be mounted.
-_COPIED = (
+COPIED = (
     *("linux/mountinfo.py", "linux/fstab.py"),
     *("boot/generator/home_units.py", "boot/fstab/homes.py"),
     *(
@@ -92,8 +93,9 @@ def shipped(prefix: Path) -> dict[str, File]:
             f"{UNITS}/systemd-{kind}.service.d/10-enforcer.conf": filled(_SOURCES / "tools/shipped/systemd/sleep.conf")
             for kind in _SLEEPS
         },
+        **{f"{EARLY_COPY}/{name}": filled(_PACKAGE / name) for name in COPIED},
+        # After the modules that it calls, because the node may reset in the middle of an upgrade.
         GENERATOR: filled(_SOURCES / "tools/shipped/systemd/fstab-generator", 0o755),
-        **{f"/usr/lib/enforcer/early/enforcer/{name}": filled(_PACKAGE / name) for name in _COPIED},
         **{
             path: filled(_SOURCES / "tools/shipped/hold" / name, 0o644 if name.endswith(".rules") else 0o755)
             for name, path in _HOLD_FILES.items()

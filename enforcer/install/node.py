@@ -36,7 +36,7 @@ class InstallRoot:
         return self._top / path.lstrip("/")
 
     def put(self, files: Mapping[str, File]) -> None:
-        """Write the files, each in one atomic step."""
+        """Write the files, each in one atomic step, and in this order also across a power cut."""
         for path, file in files.items():
             target, data = self.at(path), file.text.encode("utf-8", "surrogateescape")
             same = target.is_file() and target.read_bytes() == data and target.stat().st_mode & 0o777 == file.mode
@@ -44,7 +44,7 @@ class InstallRoot:
                 self.done.append(("kept", path))
                 continue
             target.parent.mkdir(parents=True, exist_ok=True)
-            atomic_file.write(target, data, mode=file.mode)
+            atomic_file.write(target, data, mode=file.mode, durable=self.live)
             self.done.append(("wrote", path))
 
     def link_programs(self, directory: Path) -> None:
@@ -67,10 +67,11 @@ class InstallRoot:
         self.done.append(("linked", f"{environment}/lib/python3.*"))
 
     def configure(self, prefix: Path) -> None:
-        """Write the files that differ from node to node.
+        """Write the files that differ from node to node, and delete the outdated files of the early copy.
 
         Raises EnforcerError too.
         """
+        self._prune_early_copy()
         self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
         self.put({layout.SETTINGS: layout.first_settings()})
         apart = [path for path in (str(prefix), *NEEDED_AT_START) if self.live and on_own_filesystem(path)]
@@ -91,6 +92,16 @@ class InstallRoot:
             if udev.is_running(self._top) and not (self._top / udev.RUN).exists():
                 udev.release(self._top)  # this boot began without the hold, and a list from earlier must not begin it
             self._run("systemctl", "daemon-reload")
+
+    def _prune_early_copy(self) -> None:
+        """Delete the modules that only another version has copied. No package manager owns those of pip."""
+        copy = self.at(layout.EARLY_COPY)
+        wanted = {path for name in layout.COPIED for path in (copy / name, *(copy / name).parents)}
+        for path in sorted(set(copy.rglob("*")) - wanted, reverse=True):  # a directory after its content
+            if path.is_dir() and not path.is_symlink():
+                path.rmdir()
+            else:
+                path.unlink()
 
     def _run(self, *command: str) -> None:
         if shutil.which(command[0]):
