@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Starts held layers with the commands of an administrator.
 
-The gate judges these commands as any others. They are no steps of the daemon, so nothing takes them back while a long
+The gate judges these commands as any others. They are no steps of the daemon, so nothing undoes them while a long
 fsck waits for its turn: the stack runs on, as one does that udev has started.
 """
 

@@ -150,7 +150,7 @@ class StackStarter:
     def _start_siblings(self, volume: HeldLayer, siblings: tuple[HeldLayer, ...]) -> None:
         """During a boot, also start the other volumes of a pool, which no other node can run now."""
         if siblings and self._is_booting():
-            with contextlib.suppress(NotStarted):  # LVM has said why, and the line does not need them
+            with contextlib.suppress(NotStarted):  # LVM has reported why, and the line does not need them
                 self._commands.run(
                     f"the volumes beside {volume.name}", self._commands.autoactivation_commands(siblings)
                 )

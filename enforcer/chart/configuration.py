@@ -32,7 +32,7 @@ class ChartConfiguration:
     policy: Policy
     settings: PlannedFile
     rule: PlannedFile | None
-    before: Policy | None  # the node's policy so far, unless it has a mistake
+    before: Policy | None  # the node's policy so far, unless it has an error
     begins_trial: bool  # that first rule only records
 
     @property

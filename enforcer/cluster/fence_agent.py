@@ -128,7 +128,7 @@ class _AgentResult(NamedTuple):
     """The result of one call of the agent."""
 
     code: int  # negative: the signal
-    line: str  # the last thing it said
+    line: str  # its last output
     status: bytes  # ON or OFF, if it has printed that
 
     @property

@@ -158,7 +158,7 @@ def _end_enforcement() -> None:
 
     Without the keeper, such a node would cut itself off from its disks, or reset itself.
     """
-    chosen = settings.load_for_repair()  # a mistake in the settings must not keep the package for ever
+    chosen = settings.load_for_repair()  # an error in the settings must not keep the package for ever
     uses = GuardedUses(chosen.paths)
     if spreads_to := [name for unit in DAEMONS for name in requiring(unit)]:
         hint = "take out their dependency on it, and run systemctl daemon-reload"

@@ -39,7 +39,7 @@ def announce(chosen: Settings, root: Path = Path("/")) -> Iterator[str]:
 
     The daemon must not run, and the keeper should.
     """
-    if not chosen.file:  # the defaults stand in for a file with a mistake
+    if not chosen.file:  # the defaults stand in for a file with an error
         chosen = membership.apply_membership(chosen)
     if disks := describe_exposed(chosen, root):
         yield f"from now on this node can write unasked to {disks}"

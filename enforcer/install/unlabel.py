@@ -35,7 +35,7 @@ def unlabel_with_retries(chosen: Settings) -> None:
     while not _is_in_force(Path(chosen.paths.bpffs)) and (left := unlabel(chosen)):
         if left != reported:
             print(reported := left, file=sys.stderr, flush=True)
-        if not chosen.store.endpoints:  # the settings have a mistake, which no retry mends
+        if not chosen.store.endpoints:  # the settings have an error, which no retry mends
             return
         sleep(pause_s)
         pause_s = min(pause_s + 1, _MAX_PAUSE_S)

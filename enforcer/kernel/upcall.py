@@ -229,7 +229,7 @@ class UpcallServer:
             value = boot_ns().to_bytes(8, "little")
             self._write(fuse.encode_reply(request.unique, value if buffer_size else fuse.xattr_size_reply(len(value))))
         elif not buffer_size:
-            # Only the programs ask, and they bring room.
+            # Only the programs ask, and they bring buffer space.
             self._write(fuse.encode_reply(request.unique, error=errno.ENODATA))
         else:
             self._waiting[request.unique] = request.tid

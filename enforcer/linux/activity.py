@@ -24,7 +24,7 @@ MAX_SLOW_S = 60.0  # the usual upper limit: systemd gives a mount 90 s
 _GIL_NS = 5_000_000  # a thread that waits for the global lock wakes this often (sys.getswitchinterval)
 _WAKE_CPU_NS = 1_000_000  # more than a mere wake-up takes, even on an emulated CPU
 _WAKE_QUEUED_NS = 50_000_000  # a thread that waits this long for a CPU after each sleep is starved
-# Kernel functions that wait for a page, for free memory, or for room in a disk's queue. State D alone says too little:
+# Kernel functions that wait for a page, for free memory, or for space in a disk's queue. State D alone says too little:
 # a frozen thread has it, and so has one that waits for a lock of a caller who waits for us.
 _PAGING = re.compile(rb"folio|page|swap|reclaim|shrink|mem_cgroup|rq_qos_wait|blk_mq_get_tag")
 

@@ -29,7 +29,7 @@ SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 FOR_A_READER = ", for a reader"  # in the reason of a permit
 SET = "set"  # among the facts: it tells apart the sets that sanlock has granted in one step
 POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
-HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
+HOST = "host"  # the fact of a lease that gives its holder's host name, where that is not the node's
 COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
 UNREADABLE = "unreadable"  # the boot id in a session or lease that cannot be read; its holder counts as live
 UNREPORTED = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (stores/rebuilding.py)
@@ -122,7 +122,7 @@ class Liveness(StrEnum):
     LIVE = "live"
     STRANDED = "stranded"  # liveness gone, silence not proven
     SILENT = "silent"  # liveness gone for longer than the self-fencing guarantee of this lease takes
-    PREEMPTIBLE = "preemptible"  # liveness gone, and the storage can be told to take no more writes of it
+    PREEMPTIBLE = "preemptible"  # liveness gone, and the storage can be made to refuse its writes
     FENCED = "fenced"  # a fencing fact about this very boot id exists
     REBOOTED = "rebooted"  # the same machine is back under another boot id, and has proven that
 
@@ -164,7 +164,7 @@ class Denied:
     unread: bool = False  # nothing objects, but a disk could not be read
     join_wait_reason: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
-    may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
+    may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon publish
     ends_with_session: bool = False  # those nodes block only while they have a session, which outlasts a death
     needs_rebuild: bool = False  # the store is stopped until somebody rebuilds it
     needs_shared_store: bool = False  # other nodes see the LUN, and the store knows this node alone

@@ -66,7 +66,7 @@ def record_allowed(run_dir: Path, settings: Settings) -> None:
     except OSError as error:
         log.error("cannot note which promises the settings allow: %s", error)
         with contextlib.suppress(OSError):
-            os.close(os.open(run_dir / ALLOWED, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644))  # it needs no room
+            os.close(os.open(run_dir / ALLOWED, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644))  # it needs no space
 
 
 def is_outdated(run_dir: Path, settings: Settings) -> bool:

@@ -2,7 +2,7 @@
 """Read typed values from a TOML table, and record a located problem for each invalid one.
 
 Each getter returns the default when the value is missing or wrong, so that the reader goes on and finds the next
-mistake; the caller never uses the result of a document that has problems. A key that nobody declared is a mistake: a
+error; the caller never uses the result of a document that has problems. A key that nobody declared is an error: a
 misspelt ``fstypes`` that is silently ignored makes a rule wider than its author thinks.
 """
 
@@ -126,7 +126,7 @@ class TomlTable:
     def has(self, key: str) -> bool:
         """Return True if the file sets ``key``."""
         if key not in self.known:
-            raise LookupError(f"{key} is read but not declared")  # our mistake, not the file's
+            raise LookupError(f"{key} is read but not declared")  # our error, not the file's
         return key in self.data
 
     def _wrong_type(self, key: str | tuple[str | int, ...], value: object, wanted: str) -> None:

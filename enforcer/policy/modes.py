@@ -4,10 +4,10 @@
 The mode follows the use, never a rule.
 
 Everything is exclusive but one thing: a cluster filesystem, mounted as such, whose lock manager keeps the nodes apart.
-The superblock says that it is one, and the caller's options may take it back: gfs2 with ``lockproto=lock_nolock`` or
+The superblock says that it is one, and the caller's options may override that: gfs2 with ``lockproto=lock_nolock`` or
 another lock table, ocfs2 with ``nocluster``, are ordinary filesystems that happen to lie where a cluster has its own.
 Options that nobody could read, and every other word by which locking or the heartbeat could be changed, count as that.
-So what is not known to be shared is exclusive: the mistake is a refusal.
+So what is not known to be shared is exclusive: a wrong guess causes only a refusal.
 
 ocfs2 with the stack o2cb has a second use: mount.ocfs2 opens the device for writing to hand it to the heartbeat in the
 kernel, before it mounts. That open is let through under the shared lease because of the program, for nothing else

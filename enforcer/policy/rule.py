@@ -128,7 +128,7 @@ class Rule:
     undo_after_use: bool | None = None  # whether that is taken back when the filesystem is gone
     on_mounted: tuple[str, ...] = ()  # program for a filesystem that it decided about, with arguments
     on_gone: tuple[str, ...] = ()
-    on_umount: OnUmount | None = None  # what is done about who is in the way of an umount
+    on_umount: OnUmount | None = None  # what is done about the blockers of an umount
     read_beside_writer: bool = False  # a reader takes no lease, so it may see the disk change
     pool_lease: bool = True  # md, ZFS and their like need the lease of the whole array or pool
     copy: bool = False  # its LUNs are copies that the storage has made, with the marks and UUIDs of their origins

@@ -47,7 +47,7 @@ class PrepareStep:
     kind: StepKind
     words: tuple[str, ...]
     within_s: float = DEFAULT_TIMEOUT_S
-    undo: tuple[str, ...] = ()  # of ``run``: the program that takes it back
+    undo: tuple[str, ...] = ()  # of ``run``: the program that undoes it
     done: tuple[str, ...] = ()  # of ``run``: a program that exits with 0 if there is nothing to do
     portal: str = ""  # of ``iscsi``; empty for every portal that the node database has for the target
 

@@ -90,8 +90,8 @@ def load(
     """Read ``path``, or DEFAULT_PATH if there is one and the defaults if not. Raises SettingsErrors.
 
     Without ``fencing`` that section is neither read nor judged, nor who can read the file because of it: keeper and
-    revoker switch nobody off, and one that did not start again for a mistake there would cost a healthy node its
-    session. For the same reason [findings] is not read, and [disks] counts as empty then if it has a mistake.
+    revoker switch nobody off, and one that did not start again because of an error there would cost a healthy node its
+    session. For the same reason [findings] is not read, and [disks] counts as empty then if it has an error.
 
     If the file names another cluster than this node remembers, the remembered one counts (``membership.py``).
     The name and the times for self-fencing are those of this boot (``terms.py``).

@@ -2,7 +2,7 @@
 """The settings section [disks]: names that an administrator gives to disks, the same on every node.
 
 On the right stands what the disk is known by. It may be copied from blkid, lsblk, pvs, sgdisk or /dev/disk, so each
-kind is read in all spellings that these print. What could mean two things is a mistake, and the message has the right
+kind is read in all spellings that these print. What could mean two things is an error, and the message has the right
 form.
 """
 

@@ -280,7 +280,7 @@ def _read_saved_by_older_version(written: Settings) -> _SavedMembership | None:
         noted = json.loads(Path(written.paths.state_dir, ETCD_FILE).read_bytes())
         used = sorted(name for name, past in noted.items() if past["revision"])  # 0: no key was ever read
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        return None  # SameCluster believes no answer while this file is damaged
+        return None  # VerifyingClient trusts no answer while this file is damaged
     if not used or written.store.cluster in used:
         return None
     if len(used) > 1:

@@ -54,7 +54,7 @@ def _read_paths(table: TomlTable, setting: Setting) -> tuple[str, ...]:
 
 
 def urls_in(pasted: str) -> list[str]:
-    """Split a list of URLs from a shell, JSON, YAML or a web page. Mistakes stay in it."""
+    """Split a list of URLs from a shell, JSON, YAML or a web page. Errors stay in it."""
     words = re.split(r"""[\s,;"'`\\\u2018\u2019\u201c\u201d\u200b\ufeff]+""", pasted)
     around = r"(?i)^[\w-]*(endpoints|client.urls)=|^\[(?=http|$)|^[]-]$|(?<=/)\]$"
     bare = (re.sub(r"(://(\[.*\])?[^[]*)\]$", r"\1", re.sub(around, "", word)) for word in words)
@@ -198,7 +198,7 @@ READERS: dict[str, Callable[[TomlTable, Setting], object]] = {
 def read_values(table: TomlTable, settings: Iterable[Setting]) -> dict[str, object]:
     """Read these settings from the table, by attribute.
 
-    An empty default that is written out counts as left out. Any other empty value is a mistake: a template may have
+    An empty default that is written out counts as left out. Any other empty value is an error: a template may have
     lost its variable, and ``cluster = ""`` must not lead into the default cluster.
     """
     return {

@@ -67,7 +67,7 @@ class DiskQuery(NamedTuple):
     ask: Callable[[], Any]
 
 
-#: So long a caller with other work waits for ``DiskAccess.looks``. The look goes on after that.
+#: The time that a caller with other work waits for ``DiskAccess.process_scanner``. The scan goes on after that.
 PROCESS_SCAN_WAIT = WaitPolicy(30.0, max_threads=4)
 
 

@@ -156,7 +156,7 @@ class SqliteStore(RetiresNodes, CanBeFull):
         wanted = {claim.resource for claim in claims}
         me = self.holder
         liveness = self._liveness(db)
-        found = self._own_leases(db, wanted)  # the other leases of this boot are in nobody's way
+        found = self._own_leases(db, wanted)  # the other leases of this boot block nobody
         for lun in {resource.lun for resource in wanted}:
             found += _select(db, "where lun = ? and not (node = ? and boot_id = ?)", lun, me.node, me.boot_id)
         ruling = judge(claims, me, (replace(liveness.with_liveness(lease), namesake="") for lease in found))

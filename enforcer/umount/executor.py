@@ -38,7 +38,7 @@ class UmountOutcome:
     """
 
     why: str = ""
-    users: tuple[str, ...] = ()  # who was in the way when an umount failed
+    users: tuple[str, ...] = ()  # the blockers when an umount failed
     undone: list[str] = field(default_factory=list)  # commands that have taken something back
     left: list[str] = field(default_factory=list)  # commands that would take back what is still stopped
 

@@ -134,7 +134,7 @@ class LeaseSightings:
             self.let_through[line.holder.resource, line.node, line.holder.node].append(at_s)
 
     def _add_holder(self, line: Line, holder: LineHolder, at_s: float, refused: tuple[str, ...]) -> None:
-        if holder.liveness != "live":  # a refusal names only one of the leases in its way
+        if holder.liveness != "live":  # a refusal names only one of the blocking leases
             self.stranded.update((holder.boot_id, holder.token, each) for each in (holder.resource, *refused))
         key = (holder.resource, holder.node, holder.boot_id, holder.mode, line.node)
         self.spans[key].fromlist([holder.token & _TOKEN_MASK, SEEN, to_seconds(holder.since) or at_s, at_s])

@@ -22,7 +22,7 @@ from enforcer.policy.checks import spellings
 
 _ENTRY = f"{HOME}line:"
 _MAX_BYTES = 8192  # of one node's entries
-_GROUP, _BY_PATH, _BY_VOLUME = "gpv"  # begin a key, in the order in which entries get room
+_GROUP, _BY_PATH, _BY_VOLUME = "gpv"  # begin a key, in the order in which entries get space
 _SAME_EVERYWHERE = re.compile(r"/dev/(?:disk/by-(?:id|label|partlabel|partuuid|uuid)|mapper|md)/.+")
 _WORD = r"[\w+:@=][\w+:@=.-]{0,127}"
 # What a peer names becomes an argument of a command, or a part of LVM's --select.

@@ -99,7 +99,7 @@ def _check(options: Namespace, output: Output) -> int:
         output.line("warning: " + for_terminal(str(problem), 2048))
     for problem in notes:
         output.line("note: " + for_terminal(str(problem), 2048))
-    for each in (each for each in boot if not each.accepted):  # no mistake of the policy, so --strict passes
+    for each in (each for each in boot if not each.accepted):  # not an error in the policy, so --strict passes
         output.line(for_terminal(f"next boot: {each.message}; {each.remedy}", 2048))
     if policy is not None:
         for place in policy.on_deadline_at:

@@ -66,7 +66,7 @@ def run(options: Namespace, output: Output) -> int:
     if options.compare is None:
         return _watch(place, options, output, None)
     if options.compare.is_file():
-        next(log_file.lines(options.compare), None)  # a log that cannot be read is said now, not after an hour
+        next(log_file.lines(options.compare), None)  # a log that cannot be read is reported now, not after an hour
     with tempfile.NamedTemporaryFile("w", prefix="witness-", suffix=".jsonl") as seen:
         code = _watch(place, options, output, Path(seen.name))
         if code != Exit.OK:

@@ -24,7 +24,7 @@ def check(config: Path | None, socket: Path) -> list[DoctorCheck]:
     try:
         policy = parse.load(settings.load(config).paths.policy_dirs)
     except (EnforcerError, OSError):
-        return []  # the checks of the settings and the policy say so
+        return []  # the checks of the settings and the policy report that
     node = this_node.scan(socket)
     against = objections(policy, node)
     found = [_objection_check(each) for each in against.found if each.guarded]

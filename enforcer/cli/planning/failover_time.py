@@ -51,7 +51,7 @@ def _failover_devices(node: NodeSnapshot) -> Iterator[tuple[str, Device]]:
     try:
         resources = cib.resources(node)
     except EnforcerError:
-        return  # the objections say so
+        return  # the objections report that
     named = cib.named_devices(node, resources)
     for each in (each for each in resources if not (each.cloned and each.shareable)):
         yield from ((each.id, device) for device in named.of_resource(each) or (node.devices if each.is_pool else ()))

@@ -20,7 +20,7 @@ _TAGS = {"heading": "h3", "code": "pre"}
 _TITLE = "mount-enforcer audit log"
 _SHORT = 14  # characters: a time, a count, most names of nodes
 _OPEN_ROWS = 20  # of the index; the others are folded
-_LETTER_STEPS = 8  # of a lane: the room of one letter on a phone
+_LETTER_STEPS = 8  # of a lane: the width of one letter on a phone
 
 
 def render_page(blocks: Iterable[Block]) -> str:

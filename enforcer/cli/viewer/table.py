@@ -23,7 +23,7 @@ _EFFECTS = {"permit": Style(color="green"), "REFUSE": Style(color="red", bold=Tr
 _ALARM, _DIM, _BOLD = Style(color="red", bold=True, reverse=True), Style(dim=True), Style(bold=True)
 _MIN_WIDTHS = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
 _INDENT = " " * 9  # below the time
-_NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the room of all others
+_NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the space of all others
 
 
 class AuditTable:

@@ -146,7 +146,7 @@ class Corosync:
         self._pending_call: asyncio.Future[object] | None = None
         self._libraries: _Libraries | None = None
         self._reader_fd: int | None = None
-        self.pushed: bool | None = None  # what the last push said; None without a connection
+        self.pushed: bool | None = None  # the content of the last push; None without a connection
 
     async def votes(self) -> Votes:
         """Read the current votes. Raises StoreUnavailable if corosync does not answer in time.

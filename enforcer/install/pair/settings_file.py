@@ -94,7 +94,7 @@ def with_values(file: Path, text: str, new: Values) -> FileEdit:
         if not isinstance(table, dict):
             document.problem((section,), f'"{section}" must be a table', f"Write [{section}], and its keys below it")
             raise SettingsErrors(document.problems)
-        plain = json.loads(json.dumps(value))  # a tuple becomes a list, and a member of an enumeration its word
+        plain = json.loads(json.dumps(value))  # a tuple becomes a list, and a member of an enumeration its value
         if type(table.get(key)) is not type(plain) or table[key] != plain:
             table[key] = plain
             changes[section, key] = plain

@@ -73,7 +73,7 @@ def write_with_spare(path: Path, text: str) -> OSError | None:
         return error
     finally:
         with contextlib.suppress(OSError):
-            if not spare.exists():  # the file that was replaced has just freed the room
+            if not spare.exists():  # the file that was replaced has just freed the space
                 write(spare, text)
     return None
 

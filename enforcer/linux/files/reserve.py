@@ -45,7 +45,7 @@ def call_with_reserve(path: Path, create: Callable[[], _T]) -> _T:
                     raise
                 removed.append(spare)
     finally:
-        with contextlib.suppress(OSError):  # at once, before the program that fills the filesystem gets the room
+        with contextlib.suppress(OSError):  # at once, before the program that fills the filesystem gets the space
             for spare in removed:
                 _create_spare(spare)
 

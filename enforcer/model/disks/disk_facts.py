@@ -50,7 +50,7 @@ from enforcer.model.versions import is_too_old
 
 NAMING = 2  # goes up whenever a disk may get another name than before
 MAX_BYTES = 8192  # of descriptions, from one node
-RESERVED_USES_BYTES = 4096  # so much of that room goes to uses without a lease first
+RESERVED_USES_BYTES = 4096  # so much of that space goes to uses without a lease first
 MAX_MODEL_CHARS = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MAX_OLD_MAPS = "about-old-map:", 100

@@ -5,7 +5,7 @@
 ``DISK/lv-UUID``         what a volume has on this disk; its lease names the sectors
 ``DISK/vg``              the group's metadata on this disk; an LVM command holds it while it changes the group
 ``DISK/lv-UUID/change``  the same command removes or rebuilds this volume, so no other node may use it
-``wishes/...``           a node waits for something. This lease is only a message: it is in nobody's way
+``wishes/...``           a node waits for something. This lease is only a message: it blocks nobody
 =======================  =============================================================================================
 """
 

@@ -239,7 +239,7 @@ def _find_ext4(search: _CompanionSearch) -> None:
     if last_option(search.options + stored, b"noload", b"norecovery"):
         return
     device = superblocks.decode_dev(own.journal_number)
-    # parse_apply_sb_mount_options: what is stored on the disk replaces what the caller said.
+    # parse_apply_sb_mount_options: what is stored on the disk replaces what the caller passed.
     override = last_option(stored, b"journal_dev", b"journal_path") or last_option(
         search.options, b"journal_dev", b"journal_path"
     )

@@ -23,7 +23,7 @@ def shared_group_lock(root: Path, group: str) -> Iterator[None]:
     path = root / "run/lock/lvm" / f"V_{group}"
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    except OSError:  # no command has made the directory, or there is no room for its lock either
+    except OSError:  # no command has made the directory, or there is no space for its lock either
         descriptor = None
     if descriptor is None:
         yield

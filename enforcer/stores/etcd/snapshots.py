@@ -88,7 +88,7 @@ class EtcdOverview:
 
     snapshot: EtcdSnapshot  # with all leases
     conflicts: tuple[KeyValue, ...]
-    # These are read when somebody asks. One that cannot be read is in the way of nobody else.
+    # These are read when somebody asks. One that cannot be read blocks nobody else.
     seen: Callable[[], tuple[NodeRecord, ...]]  # what each node has published; whether it lives is not known here
     read_last_grants: Callable[[], tuple[tuple[str, str, int], ...]]  # LUN, node, token of the last grant
     posted_conflicts: Callable[[], tuple[DoubleUse, ...]]  # what stands on the board
@@ -135,7 +135,7 @@ class EtcdOverview:
         return tuple(found)
 
 
-if TYPE_CHECKING:  # as a base class, it would give the field ``uses`` an empty default
+if TYPE_CHECKING:  # as a base class, it would give the field ``posted_conflicts`` an empty default
     _: type[HasConflicts] = EtcdOverview
 
 

@@ -2,7 +2,7 @@
 """The lease store on etcd (3.4 or later): read a snapshot, judge it, and write if it is unchanged.
 
 **Acquire.** One read-only transaction gives, at one revision R, the subtree of every LUN of the set, and the sessions
-and fencing facts of this node and of whoever holds a lease there. ``claims.judge`` says what is in the way. Then one
+and fencing facts of this node and of whoever holds a lease there. ``claims.judge`` finds the blockers. Then one
 transaction writes all records of the set and deletes what is taken over, if (a) nothing was put into any of the
 subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced,
 (d) the LUNs have had no grant and no clean release after R (``clean_releases.py``). (a) misses deletions after R,

@@ -39,7 +39,7 @@ from enforcer.stores.kubernetes.objects import StoredObject, decoding, number, t
 MAX_SHOWN = 3
 _CONTENT = attrgetter("holder.session", *(x.name for x in fields(Lease) if x.name not in ("resource", "holder")))
 _TOKEN = attrgetter("token")
-#: Tells leases apart as :func:`place` does, without a call of Python code.
+#: Tells leases apart as :func:`lease_identity` does, without a call of Python code.
 identity_key = attrgetter("resource.lun", "resource.path", "holder.node", "holder.boot_id")
 
 

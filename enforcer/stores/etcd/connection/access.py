@@ -12,7 +12,7 @@ hashes the password slowly (bcrypt, about 0.1 s of a CPU), so a refused login is
 the file has changed.
 
 **Secrets.** The password stands in a file of its own, is read for each login and is forgotten after it. It goes over
-TLS alone (``settings`` sees to that), and neither it nor a token is ever part of a message.
+TLS alone (``settings`` ensures that), and neither it nor a token is ever part of a message.
 
 **A refusal is no answer.** Whatever etcd refuses for want of an identity or a permission is StoreUnavailable with what
 to do about it, so that the caller denies and tries again later: permissions come back without a restart of ours. An
