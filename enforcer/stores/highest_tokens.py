@@ -3,8 +3,8 @@
 
 An external store may be restored from a backup or recreated. Its tokens then begin again below those that storage
 and nodes know already, and a holder of one of them is nobody's exclusive holder. So what was seen is put on disk
-before a grant is reported to anybody, and a store that falls behind it is not believed: not
-until it has caught up by counting on, but until somebody who knows what happened removes the file.
+before a grant is reported to anybody, and a store that falls behind it is not trusted. That does not end when
+it has caught up by counting on, but only when somebody who knows what happened removes the file.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Reads the leases and clean releases of a LUN, incrementally if it has many.
 
-It then fetches only what was written since the last time.
+An incremental read fetches only what was written since the last read.
 
 That is still one linearizable read, and it gives exactly the result of a read of all.
 

@@ -13,8 +13,8 @@ the records of that kind are read as a whole.
 
 **An etcd that was restored from a backup, or recreated,** may have come further than the copy before it is read
 again, and nothing in its answers shows that it has another past. So the same check asks for the newest record of the
-copy, as it stood at the copy's revision. If etcd had not this very record then, or has compacted that revision, all is
-read as a whole. An answer of another cluster, or a lower revision than before, is no answer
+copy, as it stood at the copy's revision. If etcd did not have this very record then, or has compacted that revision,
+all is read as a whole. An answer of another cluster, or a lower revision than before, is no answer
 (``stores/etcd/connection/api.py``).
 
 No answer is too large, however many nodes there are: all is read in pages.

@@ -22,9 +22,9 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ========================================  =======  ==========================================================
 
 Names are percent-quoted, so a slash in a key is always a separator; PATH is one quoted component, empty for the whole
-LUN, and ``res/LUN/`` is the subtree that a claim is held against. Every value bears ``v``; a record of another version,
-or one that cannot be read, is StoreUnavailable for a grant that meets it. To skip it would be to take a resource from a
-holder that we do not understand.
+LUN, and ``res/LUN/`` is the subtree that a claim is checked against. Every value bears ``v``; a record of another
+version, or one that cannot be read, is StoreUnavailable for a grant that meets it. To skip it would be to take a
+resource from a holder that we do not understand.
 
 **The token is the revision that wrote the record**, so the key's ``mod_revision`` gives it and no value has to. Only a
 record that was taken over from an earlier session of the same boot was rewritten without a new grant: it names in

@@ -2,7 +2,7 @@
 """The node's session in etcd: one TTL lease, one record, one keep-alive, however many resources are held.
 
 The keeper runs this in a process of its own, locked in memory, so it imports little. The resources' records
-hang on no TTL; the session only shows others whether this node still lives, and this node until when it
+have no TTL; the session only shows others whether this node still lives, and this node until when it
 may write.
 
 **Deadline arithmetic** (``model/deadlines.py``). The server starts to count later than t0, the boot-clock time before
@@ -18,7 +18,7 @@ gets no session: others may already write.
 
 **A session that the store ends too early.** A leader that hung for longer than a TTL may revoke, when it goes on, what
 was renewed with its successor meanwhile (etcd issue 15247; seen with 3.4.23). The keeper opens another
-session then. Until that, this node begins nothing new and is stranded to the others: its leases hang on no session.
+session then. Until then, this node starts nothing new, and the others see it as stranded: no session owns its leases.
 """
 
 from __future__ import annotations

@@ -6,14 +6,14 @@ and fencing facts of this node and of whoever holds a lease there. ``claims.judg
 transaction writes all records of the set and deletes what is taken over, if (a) nothing was put into any of the
 subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced,
 (d) the LUNs have had no grant and no clean release after R (``clean_releases.py``). (a) misses deletions after R,
-which is fine: they only free, and what was ours and got deleted by a taker goes along with the taker's put. Whoever
+which is fine: they only free, and what was ours and got deleted by a taker goes along with the taker's put. A node that
 loses the race reads again. A permit for what we hold already is the linearizable snapshot itself. A set of any size is
 one transaction: a large one compares the tree of all LUNs, and its writes are nested (``api._grouped``).
 
 **The token** of a set is the revision of the transaction that wrote it, the ``mod_revision`` of all its records;
 revisions only grow, over the whole cluster. A set that mixes kept and new records is rewritten as a whole and so comes
 under one, higher, token. (A record cannot be deleted and put in one transaction, so ``create_revision`` will not do.)
-Adoption rewrites a record without granting it again; see ``etcd/records.py`` how the token survives that.
+Adoption rewrites a record without granting it again; see ``etcd/records.py`` for how the token survives that.
 
 **Lost answers.** A transaction that writes is sent once. Without an answer we read again: records of ours that were not
 there before are ours by that very transaction, and the grant is reported as fresh, because this process never received
@@ -25,8 +25,8 @@ changes the revision that a late deletion compares (``confirmed_tokens.py``). A 
 leave a record that nobody here uses; ``leases`` shows it.
 
 **What is read.** Whether a lease can be taken is decided by what was read for it in that moment (``lun_records.py``).
-What is asked about the whole cluster goes by a copy in memory, which each question brings up to date first
-(``record_cache.py``). If something is written because of that, the transaction compares what it goes by.
+Queries about the whole cluster use a copy in memory, which each query brings up to date first
+(``record_cache.py``). If something is written because of that, the transaction compares the records that it relies on.
 
 Nothing here waits for a node to expire: etcd does that, and a node that expired is stranded until it is proven silent.
 """

@@ -14,7 +14,7 @@ token is the same (computeMemberID() and genID() hash nothing else). But it has 
 revision is lower, or it lacks the newest grant. The grant also shows a restore that jumps ahead (``etcdutl
 --bump-revision``). So every read asks for that grant and for the epoch too, and ``epochs.py`` judges the answer.
 
-Whoever finds that stops the store for everybody, and believes nothing of it until it is rebuilt. The keeper of such a
+A node that finds that stops the store for everybody, and trusts nothing of it until it is rebuilt. The keeper of such a
 node renews no session, because the real store may live on elsewhere. Other keepers go on: a stop cuts nobody off.
 """
 

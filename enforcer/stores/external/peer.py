@@ -3,9 +3,9 @@
 
 Every request bears an id and waits for nobody but its own answer, each within the budget of its caller: a slow answer
 holds up no other. A peer that breaks the form of a line (no JSON, another schema, too long, an id that was never given)
-cannot be believed about any of what is under way: the line is cut, all who wait get the reason, and the next call makes
-a new one. So is one that owes answers and has been silent for ``HUNG_S``. A program that is only slow gets six times as
-long.
+cannot be trusted about any open request: the connection is closed, all callers get the reason, and the next call makes
+a new one. The same happens to a peer that owes answers and has been silent for ``HUNG_S``. A program that is only slow
+gets six times as long.
 
 A program is started without a shell, in a session of its own, with an environment of nothing but PATH and LANG; the end
 of its standard input tells it to end. One that dies at once is started again after ``PAUSE_S``, not at once. A socket

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The lease store at an external program that speaks the protocol of docs/external-protocol.md.
 
-The peer decides who holds what, in one step for a whole set. This side believes as little of it as it can: the records
+The peer decides who holds what, in one step for a whole set. This side trusts as little of it as it can: the records
 of a grant must be exactly those that were asked for, ours, under one token; the token of a new grant must be higher
-than any ever seen on its LUNs, and that is on disk before the grant is reported; what went for it must be proven
+than any ever seen on its LUNs, and that is on disk before the grant is reported; any holder it replaces must be proven
 silent. Whatever does not fit, comes late or does not come is UNKNOWN, with a sentence that names the peer.
 
 **Compare and set.** A request may be carried out long after its sender gave up. So ``authorise`` says which tokens we
 hold on the set's resources, and a peer that finds others changes nothing and names them; ``gone`` and ``refused`` name
-a token. A grant that comes late, or is not believed, is released by ``refused``, unless a use may stand on it. What
+a token. A grant that comes late, or is not trusted, is released by ``refused``, unless a use may stand on it. What
 was released without an answer, or found without having been granted to or adopted by this process, is never simply
 kept: it is asked for under a new token.
 

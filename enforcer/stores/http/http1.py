@@ -3,7 +3,7 @@
 
 It sends requests on a stream, and reads answers with a length or in chunks.
 
-What comes back is a stranger's text: every number is checked, every size has a limit, and whatever is not understood is
+What comes back is untrusted input: every number is checked, every size has a limit, and whatever is not understood is
 an error. http.client would block, and whole HTTP libraries bring more than the keeper may hold in memory.
 """
 

@@ -2,11 +2,11 @@
 """The TLS context for a lease store, built from the current files, and reasons for failed handshakes.
 
 The server's certificate and its name are always checked, against the configured authorities alone and never those of
-the system; TLS 1.2 is the least. Nothing of the environment is heeded (OpenSSL's SSLKEYLOGFILE would give a root
+the system; TLS 1.2 is the minimum. The environment is ignored (OpenSSL's SSLKEYLOGFILE would give a root
 daemon's session keys away), and a key that wants a passphrase is refused instead of asked for.
 
-**Certificates are renewed while we run.** Every other second a new connection checks whether the files are the same as
-before; what was connected under the old ones is then not used again. Certificate and key are two files, so for a moment
+**Certificates are renewed while we run.** Every other second a new connection checks whether the files have changed. If
+so, connections made with the old ones are not used again. Certificate and key are two files, so for a moment
 they do not belong together: files that cannot be used change nothing while there is an older context. The check is made
 by a thread and waited for a moment only: the keeper must go on renewing while the disk with the files hangs.
 

@@ -8,8 +8,7 @@ DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, 
                clean: see ``clean_releases.py``; shown: the columns of kubectl
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, machine (boot -> UUID);
                other nodes write fenced (boot -> by, at), untainted (beat, renewed), unheard, retired, names
-NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see
-``stores/kubernetes/nodes/neighbours.py``;
+NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``nodes/neighbours.py``;
                stances, knows, misses: see ``guard_modes.py``;
                uses: see ``stores/conflict_board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;
                asks: node -> id -> resources, and answers: id -> text: see ``questions.py``

@@ -3,8 +3,8 @@
 
 The protocol is that of libsanlock (src/sanlock_sock.h, src/client.c and src/sanlock.h of sanlock 3.8, protocol 1): a
 header, then the structures of the call; the result comes back in the header's ``data``. It is spoken here, and not by
-the library, because the library blocks: a daemon that was stopped would keep a thread of ours for ever. Here whoever
-has waited long enough closes the connection, and sanlock then releases by itself what was acquired through it.
+the library, because the library blocks: a daemon that was stopped would keep a thread of ours for ever. Here a caller
+that has waited long enough closes the connection, and sanlock then releases by itself what was acquired through it.
 
 sanlock knows a holder by its connection. It ends the process behind one (SIGTERM, then SIGKILL) that still holds a
 lease when its own renewals have failed for 8 io_timeouts.

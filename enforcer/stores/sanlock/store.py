@@ -3,14 +3,14 @@
 
 **A step** takes sanlock's lease on the record area, reads all records, judges, writes all of them or nothing, makes
 sure that the lease was still its own, and releases it. ``sanlock/area.py`` explains why a step that comes late can harm
-nobody. Steps of one node come one after the other; one whose disk hangs keeps the lock, so that whoever comes after it
+nobody. Steps of one node come one after the other; one whose disk hangs keeps the lock, so that the next one
 gets UNKNOWN in its time. Its write may still be carried out: then records of ours are there that no caller knows of,
 and they are never simply kept but rewritten, under a new token. Changes of different LUNs that wait for the lock
 share a step (``changes.py``).
 
 **The token** of a set is the ``lver`` of the lease under which it was written, above a number that the area got when it
 was made (the time, so that tokens go on growing if it is recreated). The highest ever seen is on this node's own disk
-as well: an area that was set back, by a snapshot of the LUN, is not believed.
+as well: an area that was set back, by a snapshot of the LUN, is not trusted.
 
 **Reading** takes no lease: nobody held it before and after, under the same ``lver``, so nobody wrote in between.
 

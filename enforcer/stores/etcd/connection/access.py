@@ -11,12 +11,12 @@ it is carried out. We log in once more and send it again, also where a request m
 hashes the password slowly (bcrypt, about 0.1 s of a CPU), so a refused login is not tried again within a second unless
 the file has changed.
 
-**Secrets.** The password stands in a file of its own, is read for each login and is forgotten after it. It goes over
+**Secrets.** The password is in a file of its own, is read for each login and is forgotten after it. It goes over
 TLS alone (``settings`` ensures that), and neither it nor a token is ever part of a message.
 
-**A refusal is no answer.** Whatever etcd refuses for want of an identity or a permission is StoreUnavailable with what
-to do about it, so that the caller denies and tries again later: permissions come back without a restart of ours. An
-etcd on which authentication is not enabled (yet) is used without a token; so nodes can be prepared first.
+**A refusal counts as no answer.** Whatever etcd refuses for want of an identity or a permission is StoreUnavailable
+with what to do about it, so that the caller denies and tries again later: permissions come back without a restart of
+ours. An etcd on which authentication is not enabled (yet) is used without a token; so nodes can be prepared first.
 """
 
 from __future__ import annotations

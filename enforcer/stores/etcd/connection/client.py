@@ -2,7 +2,7 @@
 """A client for etcd's JSON gateway: HTTP/1.1 on plain asyncio streams, every time-out explicit.
 
 No client from PyPI will do in a root daemon that must deny in time. Of those that install at all, one lacks
-TLS and another hides the revision that becomes our token; others lose a watch without a word or go on calling
+TLS and another hides the revision that becomes our token; others lose a watch silently or go on calling
 a lease alive that has expired, and most bring gRPC and protobuf, tens of MiB, into a process that is locked
 in memory. The gateway (https://etcd.io/docs/v3.4/dev-guide/api_grpc_gateway/) needs none of it. Its traits:
 bytes are base64, int64 are strings, fields that are zero or false are left out.
@@ -20,14 +20,14 @@ Five rules follow from how etcd fails:
   wrong. So the last part of a budget is kept to ask every member whether it knows a leader: whoever is refused a
   mount for it should read "no quorum" and not the last of a dozen socket errors. From 3.5.28 on, that question needs
   a login, and nobody can log in without a quorum. So a member that refuses it is asked for its health, which is public.
-- What comes back is a stranger's text. Whatever is not a complete, well-formed answer of a sane size is
+- What comes back is untrusted input. Whatever is not a complete, well-formed answer of a sane size is
   StoreUnavailable: no answer at all, never a crash and never a permit.
 
 Each request in flight has a connection of its own; idle ones are kept and used again.
 
 **Which member.** Each node has an order of its own, which follows from its name, so the nodes spread over the members.
-Whoever had to leave its first member goes back after a while. Otherwise a restart of one member after the other would
-leave all nodes on one of them.
+A node that had to leave its first member goes back after a while. Otherwise a restart of one member after the other
+would leave all nodes on one of them.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ For a lease, a node is live until this process has watched it for a ttl. For peo
 wall clock is enough, unless this process has seen the node renew: then one of the two clocks is wrong.
 
 A keeper renews without its Node too. So if a node is silent and its Node was deleted, the machine is off or no longer
-runs this product. The second takes ``enforcerd --detach``, which the node has then published.
+runs this product. The second needs ``enforcerd --detach``, which the node has then published.
 """
 
 from __future__ import annotations
