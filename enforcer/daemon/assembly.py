@@ -10,7 +10,7 @@ Each part that must be closed goes on the exit stack when it is made. So a start
 there is. The daemon ends in this order:
 
 1. The control socket closes, and the loops stop.
-2. Work for callers that wait stops. Leases that nobody uses are given back.
+2. Work for callers that wait stops. Leases that nobody uses are released.
 3. Fence agents are ended. This comes after the leases, because an agent may take long to end.
 4. The gate ends, or stays in force if it is pinned.
 5. The audit log ends. Then the connections to the cluster manager and to the lease store are closed.

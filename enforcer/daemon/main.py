@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcerd``: start the daemon, or take the gate out of force."""
+"""The program ``enforcerd``, which starts the daemon, or takes the gate out of force."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def _start(options: Namespace, starting: StartProgress) -> int:
         from enforcer.daemon.config.policies import load_first_policy
         from enforcer.kernel import prerequisites
         from enforcer.linux.processes import priority
-    load_first_policy(loaded_settings, given=bool(options.policy))  # its mistakes are told on any machine
+    load_first_policy(loaded_settings, given=bool(options.policy))  # its errors are reported on any machine
     prerequisites.require()
     priority.raise_priority("enforcerd")
     with quiet_interrupt():

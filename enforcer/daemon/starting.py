@@ -81,7 +81,7 @@ class StartProgress:
             self._over.wait(POLL_S)
 
     def _write(self) -> None:
-        with self._lock, contextlib.suppress(OSError):  # then the keeper has no patience
+        with self._lock, contextlib.suppress(OSError):  # then the keeper does not extend its timeout
             if self._run_dir is not None:
                 write_starting(self._run_dir, self._last.at_ns)
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What all parts of the daemon stand on: its loop, tasks, threads and timers."""
+"""The basis of all parts of the daemon: its loop, tasks, threads and timers."""

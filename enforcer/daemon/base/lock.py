@@ -66,7 +66,7 @@ def _pids(text: bytes) -> list[int]:
 
 def _lock(descriptor: int) -> list[int]:
     """Take the lock, and return the pid of the daemon before, if there was one."""
-    for _ in range(5):  # the keeper's look at the lock takes a moment
+    for _ in range(5):  # the keeper's check of the lock takes a moment
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return _pids(os.pread(descriptor, 32, 0))

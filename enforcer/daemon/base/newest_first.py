@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 
 MAX_HOLD_S = 0.25  # work that lasts longer may hang: it runs on, and the next one begins
-MAX_WAIT_S = 5.0  # then work runs without a turn, however many newer ones have come
+MAX_WAIT_S = 5.0  # then work runs without the lock, however many newer ones have come
 
 
 class NewestFirstLock:

@@ -20,7 +20,7 @@ _PACEMAKER = "pacemaker.service"
 
 
 class UnitPropertyReader(Protocol):
-    """The part of ``linux.systemd.Systemd`` that is needed here."""
+    """The part of ``linux.systemd.SystemdBus`` that is needed here."""
 
     def get(self, unit: str, key: str, interface: str = "Unit") -> Any: ...
 

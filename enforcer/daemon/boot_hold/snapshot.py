@@ -72,7 +72,7 @@ class HoldClusterFacts(NamedTuple):
 
     seen_by: Mapping[str, frozenset[str]]  # LUN -> the other nodes that see it
     new: Set[str]  # the LUNs that came after the store's last answer
-    managed: Mapping[str, bool]  # whether Pacemaker moves a group, for those of which it has told
+    managed: Mapping[str, bool]  # whether Pacemaker moves a group, for those that it has reported on
     private: Set[str] | None  # None on a node that claims nothing
     entries: Collection[str]  # all that the nodes have published
 
@@ -120,7 +120,7 @@ class HoldSnapshot:
         self.note = notes.build_note(survey, written, held, facts, before)
         self.boot = read_boot(node.root, self.note)
         old = stored.get("waiting")
-        waited = old if isinstance(old, list) else []  # a shutdown stops the devices before the last look
+        waited = old if isinstance(old, list) else []  # a shutdown stops the devices before the last refresh
         waiting = [
             x for x in self.lines if self._layers.waits_for_gate(x) or (x in waited and survey.finder.find(x) is None)
         ]

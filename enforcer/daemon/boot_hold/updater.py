@@ -42,10 +42,10 @@ if TYPE_CHECKING:
     from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 
 log = logging.getLogger(__name__)
-_EVERY_S = 9.0  # for a look at what may have changed; a multiple of the other loops' periods
-_IDLE_REFRESH_S = 630.0  # for a look although nothing has changed here
+_EVERY_S = 9.0  # for a refresh of what may have changed; a multiple of the other loops' periods
+_IDLE_REFRESH_S = 630.0  # for a refresh although nothing has changed here
 _WAIT_S = 1.5  # a disk may hang
-_FORCED_REFRESH_S = 30.0  # for the look before a start or a stop by hand, which fails with an older one
+_FORCED_REFRESH_S = 30.0  # for the refresh before a start or a stop by hand, which fails with an older one
 _NOTE_S = 5.0  # for a note at a reload or the stop
 _STOP_S = 5.0
 _MAX_DISKS = 1000  # in one record of the audit log
@@ -83,19 +83,19 @@ class HoldUpdater:
         self._read_nodes = read_nodes
         self._records: Sequence[NodeRecord] = ()
         self._members: Mapping[str, Sequence[str]] = {}
-        self._forced_refreshes = 0  # for a look although nothing has changed here
+        self._forced_refreshes = 0  # for a refresh although nothing has changed here
         self._listeners: list[Callable[[HoldSnapshot], Awaitable[None]]] = []
         self._is_standalone = node.site.local_store and not node.site.pacemaker
         self._write_lock = asyncio.Lock()
         self._wanted = asyncio.Event()
-        self._done = asyncio.Event()  # of the next look that begins
-        self._note_lock = asyncio.Lock()  # not the lock of a look, which may wait for a disk
+        self._done = asyncio.Event()  # of the next refresh that begins
+        self._note_lock = asyncio.Lock()  # not the lock of a refresh, which may wait for a disk
         self._has_udev = False
         self._is_used = False  # udev runs on this node, or it has the generator
         self._is_on = False
         self._rest_until_s = 0.0
         self._reported: set[str] = set()
-        self._lacks_space = False  # for the files of the last look, so the next one is due
+        self._lacks_space = False  # for the files of the last refresh, so the next one is due
         self._results = CheckResults(CODE, "which stacks the next boot starts")
 
     @property

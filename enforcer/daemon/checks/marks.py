@@ -51,10 +51,10 @@ from enforcer.storage.marks.reader import read_all_marks
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError
 
-MARKS_WAIT = WaitPolicy(4.0, step="the marks of {}")  # each time that a disk is looked at
-WATCH_S = 2.0  # between two looks, where there are two
+MARKS_WAIT = WaitPolicy(4.0, step="the marks of {}")  # each time that a disk is read
+WATCH_S = 2.0  # between two reads, where there are two
 _FRESH_S = 8.0  # marks that have waited longer for other answers are read again
-_LAST_READ_S = 0.5  # of the caller's time, for the look that ends a watch
+_LAST_READ_S = 0.5  # of the caller's time, for the read that ends a watch
 _MAX_WATCHED = 4096  # a lock space of sanlock has up to 2,000 marks
 _RELEASE_S = 6.0  # a lease may outlive the close of its device for 5 s
 _RELEASE_POLL_S = 0.25
@@ -158,7 +158,7 @@ class MarkChecker:
         local_identity = functools.cache(lambda: local_names.read_local_names(self._node, root=self._disks.root))
         media = self._media(wanted)
         read_s, starts = dict[DevNum, float](), dict[DevNum, bytes]()
-        # A reservation is of the whole LUN, so the disk below a volume tells it.
+        # A reservation is of the whole LUN, so the disk below a volume shows it.
         below = {r.lun for paths in media if not is_on_volumes(paths[0]) for r in paths[0].resources}
 
         def read(paths: list[Device]) -> tuple[Device, tuple[Mark, ...]]:

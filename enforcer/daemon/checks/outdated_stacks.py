@@ -63,7 +63,7 @@ class OutdatedWatch:
         self._me = me
         self._notice = notice
         self._last_leases: tuple[HeldLease, ...] = ()
-        self._handled: set[tuple[ResourceId, int]] = set()  # the leases of that look, by their tokens
+        self._handled: set[tuple[ResourceId, int]] = set()  # the leases of that check, by their tokens
 
     async def on_snapshot(self, snapshot: StoreReader) -> None:
         """Check the new leases of a round.

@@ -2,7 +2,7 @@
 """Partition tables that another node may have changed.
 
 The kernel reads a table once. If another node has written a new one since, a partition here may end in the middle of
-another's, and both nodes would hold different leases on the same blocks. So the table is looked at again before a LUN
+another's, and both nodes would hold different leases on the same blocks. So the table is checked again before a LUN
 that was out of our hands is used, and if it changed the kernel must read it again first, or nothing is permitted.
 
 The kernel cannot read it again while a partition is open, as by an active volume. A partition that has only grown at
@@ -33,7 +33,7 @@ from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
 from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
-#: A disk that does not answer within this is looked at another time.
+#: A disk that does not answer within this is checked another time.
 TABLE_WAIT = WaitPolicy(4.0, step="the partition table of {}")
 LIST_WAIT = WaitPolicy(4.0, step="the partition table of {}")
 MAX_RETRY_S = 60.0  # a table that cannot be read is tried less and less often, but so often
@@ -57,7 +57,7 @@ class PartitionTables:
         self._digests: dict[DevNum, str] = {}
         self._lists: dict[DevNum, tuple[str, Listing]] = {}  # what partx said, and of which table
         self._reads: dict[DevNum, asyncio.Task[None]] = {}
-        self._failed: dict[DevNum, tuple[float, float]] = {}  # when a look failed first, and when to try again
+        self._failed: dict[DevNum, tuple[float, float]] = {}  # when a check failed first, and when to try again
 
     def forget(self, dev: DevNum) -> None:
         """Forget a table, because the kernel has reread it, or the disk is another one."""
@@ -172,7 +172,8 @@ class PartitionTables:
     ) -> str:
         """Return why a wanted partition is not the one that the disk's table means, or "".
 
-        ``table`` is ``TableSeen.whole`` of a moment ago. ``by`` is another path, through which the table is read.
+        ``table`` is ``PartitionTableDigest.complete_digest`` of a moment ago. ``by`` is another path, through which the
+        table is read.
         """
         inside = {whole for resource in wanted for whole in resource.with_ancestors()}
         wholes = {
@@ -230,7 +231,7 @@ class PartitionTables:
         whole = self._devices.catalogue.with_resource(ResourceId(lun))
         maps = [d for d in whole if d.carrier and d.below]
         disks = [d for d in whole if not d.below]
-        return maps or [d for d in disks if d.size_bytes] or disks  # an unavailable port tells no size
+        return maps or [d for d in disks if d.size_bytes] or disks  # an unavailable port reports no size
 
     async def _read_table(self, device: Device) -> PartitionTableDigest:
         seen: PartitionTableDigest = await self._disks.ask(*self._question(device, {}))

@@ -157,7 +157,7 @@ class PathChecks:
         for path in running[:MAX_PATHS_PER_ROUND]:
             self._start_query(path)
             if path in self._wrong:
-                self._wrong[path] = self._wrong.pop(path)  # at the end: the others have their turn first
+                self._wrong[path] = self._wrong.pop(path)  # at the end: the others come first
 
     def _luns(self, path: DiskPath) -> set[str]:
         known = self._devices.known.get(path.dev)
@@ -193,7 +193,7 @@ class PathChecks:
         except (OSError, EnforcerError) as error:
             answer = _PathAnswer(failure=getattr(error, "strerror", None) or str(error), transient=is_transient(error))
             if since_s is not None:
-                self._due.setdefault(path, since_s)  # at the end: the others have their turn first
+                self._due.setdefault(path, since_s)  # at the end: the others come first
         finally:
             del self._queries[path]
             self._wake.set()
@@ -207,7 +207,7 @@ class PathChecks:
             unnamed = await asyncio.to_thread(inquiry.is_unnamed, path)
             return _PathAnswer(failure="" if unnamed else "it has no name any more")
         if names[0] not in self._names(path):
-            await self._devices.scanner.scan([path.dev])  # a rescan may have told the kernel already
+            await self._devices.scanner.scan([path.dev])  # a rescan may have informed the kernel already
             if names[0] in self._names(path) and before.isdisjoint(self._luns(path)):
                 self._wrong.pop(path, None)
                 return _PathAnswer(failure=f"it is a path of {names[0]} now")

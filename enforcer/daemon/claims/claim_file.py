@@ -44,7 +44,7 @@ class ClaimFileOwner(NamedTuple):
     """The node, hardware and boot that wrote the file."""
 
     node: str
-    hardware: str  # "" if the machine tells of none
+    hardware: str  # "" if the machine reports none
     boot_id: str
 
     def is_clone_of(self, other: ClaimFileOwner) -> bool:

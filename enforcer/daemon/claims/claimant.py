@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Claims the disks that only this node has, in the rounds. Four orders keep two nodes from using one disk:
 
-- A claim holds only if a look after its publication shows no other node that lists the disk or has a lease on it.
-- A node leases a disk without a rule only if a look after it has listed the disk shows no claim. No later one can hold.
+- A claim holds only if a read of the store after its publication shows no other node that lists the disk or has a lease
+  on it.
+- A node leases a disk without a rule only if a read of the store after it has listed the disk shows no claim. No later
+  one can hold.
 - A claim stays published until the disk is guarded, the file has lost it, and each use that began under it has a lease.
 - The file has a claim as a lasting one only while the store has it so.
 """
@@ -69,7 +71,8 @@ class DiskClaimer:
         self._ending = frozenset[str]()  # published, and no longer private
         self._ended_before = frozenset[str]()  # of those, the ones that an earlier round has guarded
         self._published = PublishedFacts(frozenset())
-        self._cleared = frozenset[str]()  # listed here ever since a look that showed no claim of another node
+        # Listed here ever since a read of the store that showed no claim of another node.
+        self._cleared = frozenset[str]()
         self._settled_for: object = None
         self._listed_for: object = None
 
@@ -132,7 +135,7 @@ class DiskClaimer:
         listed = (await self._devices.publication.published_async()).luns
         await luns.refresh()
         free = {*filter(can_be_claimed, listed - luns.seen.keys())} - luns.system
-        if new := free - private - self._movable:  # a claim in vain would refuse the others for a round
+        if new := free - private - self._movable:  # a claim that cannot succeed would refuse the others for a round
             others = (each for each in await reader.nodes() if each.holder.node != self._here)
             free -= {lun for record in others for lun in new.intersection(record.luns)}
         if free or self._claims.contents:

@@ -28,7 +28,7 @@ from enforcer.settings.changes import Values
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 _EVERY_S = 9.0
-_WAIT_S = 2.0  # for a look; the disk of the files may hang
+_WAIT_S = 2.0  # for one check; the disk of the files may hang
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,7 +99,7 @@ class PendingSettings:
         return name not in self._without_effect and not (found.settings.change and name.startswith(_REMEMBERED))
 
     def _steps_for_program(self, program: str, in_force: Values, read: Values) -> Iterator[tuple[str, ApplyStep]]:
-        if program == KEEPER:  # one of another version knows other settings, or tells none
+        if program == KEEPER:  # one of another version knows other settings, or reports none
             in_force = {name: in_force.get(name, value) for name, value in read.items()}
         other_store = in_force["store.kind"] != read["store.kind"]
         by_restart = {ApplyStep.SESSION}  # the granted ttl is compared by itself

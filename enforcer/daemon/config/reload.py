@@ -54,7 +54,7 @@ class DaemonConfiguration:
         self.access = make_access(settings)
         if isinstance(read, PolicyErrors):
             log.error("the policy that loaded last holds, because of: %s", for_terminal(read.for_journal(), 2048))
-            stamp = None  # so that each look at the files reports the mistakes
+            stamp = None  # so that each check of the files reports the errors
         else:
             self._save_policy_copy(read)
         self._save_settings_copy(settings)

@@ -3,11 +3,12 @@
 
 These rules keep two nodes from using one disk:
 
-- A disk is private only if a look after the publication of its claim shows no node in the way.
-- A node is in the way until its disk is proven a copy, or until it has the same name and has withdrawn its claim.
+- A disk is private only if a read of the store after the publication of its claim shows no blocking node.
+- A node blocks until its disk is proven a copy, or until it has the same name and has withdrawn its claim.
 - A claim stays published until the name is on disk, and each use that began under the claim has its lease.
 - A claim is published as ending with the boot only while the file cannot have it as a lasting one.
-- A disk that has a name is leased only after a recent look. So a silent node without a lease is in nobody's way.
+- A disk that has a name is leased only after a recent read of the store. So a silent node without a lease blocks
+  nobody.
 
 The random word of a question proves that the reading in its answer is fresh, and that its node lives.
 """
@@ -22,7 +23,7 @@ from enforcer.daemon.contents.readings import ComparisonOutcome, Readings
 from enforcer.model.disks.disk_content import NAME, DiskContent, short_hash
 from enforcer.storage.identity.names import is_node_only
 
-_MAX_TOKENS = 8  # in a list of one entry; further nodes have their turn when these are done
+_MAX_TOKENS = 8  # in a list of one entry; further nodes follow when these are done
 
 Leased = Collection[tuple[str, str]]  # the node and the LUN of each lease
 
@@ -37,7 +38,7 @@ class DiskRecord:
     uuids: str = ""
     name: str = ""
     claimed: bool = False  # with a name, the claim is being withdrawn; without one, the disk is private
-    contested: bool = False  # a node was in the way at the last look
+    contested: bool = False  # a node was blocking at the last check
     followed: bool = False  # this node has seen the writes of another one on it
     below_drbd: bool = False  # that cannot be seen while DRBD is down, if its metadata is on another disk
     sharers: tuple[str, ...] = ()  # the other nodes that have had the name
@@ -316,7 +317,7 @@ class ComparedDisk:
             self.record = replace(self.record, copies=tuple(sorted({*self.record.copies, *new})))
 
     def _drop_name(self) -> None:
-        """Give up the name. The nodes that do have this disk compare anew, and make another one."""
+        """Give up the name. The nodes that do have this disk compare again, and make another one."""
         self._forget(x for x in self.peers if self._outcome(x) is ComparisonOutcome.SAME)
         self._entry = self._entry._replace(run=self._new_nonce())
         self.record = replace(self.record, name="", claimed=self._is_used, followed=False, sharers=())

@@ -65,10 +65,10 @@ class DiskComparer:
         self._peers: list[PeerDisk] = []
         self._leased: Leased = ()
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
-        self._checked_s: dict[str, float] = {}  # by name: when the last look with it began
+        self._checked_s: dict[str, float] = {}  # by name: when the last check with it began
         self._quick_until_s = self._kept_until_s = -math.inf
         self._renamed: set[str] = set()  # the disks whose names are changing
-        # ``OtherNodes.awaiting_comparison``, when the last look at the disks began.
+        # ``OtherNodes.awaiting_comparison``, when the last check of the disks began.
         self._noticed: dict[str, object] = {}
         self._last_exchange: object = None
         self._on_disk: list[DiskRecord] | None = None
@@ -104,7 +104,7 @@ class DiskComparer:
         ):
             each.is_due = True
             if not (each.publishable or each.left_out or each.own.is_apart or each.own.world_wide):
-                self._store.request_round()  # a new filesystem is open on the other nodes until they hear of it
+                self._store.request_round()  # a new filesystem is open on the other nodes until they learn of it
 
     def _is_mixed(self) -> bool:
         """Return True if a disk with a WWN may have to be compared. On a plain SAN, none is."""
@@ -128,7 +128,7 @@ class DiskComparer:
         if each.has_failed:
             return is_old and (not each.own.world_wide or self._is_mixed())
         if each.is_due or (is_old and self._nearby and is_node_only(each.own.lun) and not (disk and disk.peers)):
-            return True  # there no node tells of the UUIDs that it has written
+            return True  # there no node publishes the UUIDs that it has written
         if disk is None:
             return False
         return disk.needs_reading(also_if_stuck=is_old) or (

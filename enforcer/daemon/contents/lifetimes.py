@@ -84,7 +84,7 @@ class ClaimLifetimes:
         self._of_boot = set()
         for each, disk in disks:
             disk.record = record = self._with_signs(disk.record)
-            if each.own.is_apart:  # no other node hears of its claim
+            if each.own.is_apart:  # no other node learns of its claim
                 disk.record = replace(record, boot="")
             elif self._may_move(record, has_stack=each.has_stack):
                 disk.record = replace(record, boot=self._boot_id)

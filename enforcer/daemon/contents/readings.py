@@ -11,7 +11,7 @@ _MAX_READINGS = 11  # readings; more than any verdict needs
 
 class ComparisonOutcome(Enum):
     UNDECIDED = auto()
-    SAME = auto()  # for now: copies look so too until one of them is written
+    SAME = auto()  # for now: copies are identical too until one of them is written
     COPIES = auto()
 
 

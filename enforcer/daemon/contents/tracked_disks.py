@@ -20,7 +20,7 @@ from enforcer.storage.identity.names import is_node_only, node_name
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
-REREAD_S = 30.0  # between two readings that may well be in vain
+REREAD_S = 30.0  # between two readings that may well yield nothing
 MAX_DISKS = 64  # the store has little room for each node
 _MAX_WORLD_WIDE = 32
 _READ_S = 1.0  # then the round goes on beside the reading

@@ -30,8 +30,8 @@ class Catalogue:
         self.known: dict[DevNum, KnownDevice] = {}  # written by remember() and drop() alone
         self.changes = 0  # of devices
         self.guarding_changes = 0  # changes of how an unchanged device is guarded
-        self.last_scan: dict[DevNum, int] = {}  # the number of the look that says what is known of a device
-        self.needs_rescan: set[DevNum] = set()  # may lie elsewhere now, and no event tells
+        self.last_scan: dict[DevNum, int] = {}  # the number of the scan from which a device's entry comes
+        self.needs_rescan: set[DevNum] = set()  # may lie elsewhere now, and no event reports that
         # Is called when ``changes`` or ``needs_rescan`` may have grown.
         self.on_change: Callable[[], None] = lambda: None
         self._on_lun = GroupIndex[str, DevNum]()  # also by names that only other nodes have for a LUN

@@ -16,7 +16,7 @@ class GoneLuns:
 
     def __init__(self, devices: Devices) -> None:
         self._devices = devices
-        self._absent = set[str]()  # at the last look
+        self._absent = set[str]()  # at the last check
         self._due_s = 0.0
 
     def select_gone(self, luns: Iterable[str]) -> set[str]:

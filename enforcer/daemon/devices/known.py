@@ -23,7 +23,7 @@ class KnownDevice:
     facts: PolicyFacts
     alias_resources: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
     loop_flags: GuardFlag = NO_FLAG  # what rules say of loop devices on it
-    scanned: Device | None = None  # as it was last looked at, before anything was added
+    scanned: Device | None = None  # as it was last scanned, before anything was added
     dead: bool = False  # a map over deleted disks, whose use counts for no lease
 
     @property

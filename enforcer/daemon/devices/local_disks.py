@@ -33,7 +33,7 @@ from enforcer.util.index import GroupIndex
 
 log = logging.getLogger(__name__)
 _QUIET_S = 1.0
-_READ_WAIT = WaitPolicy(2.0)  # then the next disk has its turn; the mounts of this one ask
+_READ_WAIT = WaitPolicy(2.0)  # then the next disk is read; the mounts of this one ask
 _Kind = abi.EventKind
 _CHANGE_EVENTS = frozenset({_Kind.USE_BEGIN, _Kind.USE_END, _Kind.DEVICE_ADDED, _Kind.DEVICE_CHANGED})
 
@@ -86,7 +86,7 @@ class LocalDisks:
             await asyncio.sleep(_QUIET_S)
 
     def _drop_leftovers(self) -> None:
-        """Drop what an earlier daemon has left of disks that are not local now. All names are found anew."""
+        """Drop what an earlier daemon has left of disks that are not local now. All names are found again."""
         for key in list(self._tables.locals.iter_keys()):
             number = int.from_bytes(key, "little")
             if DevNum.from_kernel(number) not in self._table.local:
@@ -131,7 +131,7 @@ class LocalDisks:
         return existing if same else None
 
     def _read(self, device: Device, *, for_mount: bool) -> bool | None:
-        """Return the result of ``holds_single``.
+        """Return the result of ``has_single_device_fs``.
 
         It is None if the device is left to the other occasion: a round, or a mount.
         """

@@ -58,7 +58,7 @@ class OlderUses:
         self._entries: dict[DevNum, _Entry] = {}
         self._in_state: dict[OlderUseState, set[DevNum]] = {state: set() for state in OlderUseState}
         self.started = False
-        self.listeners: list[Callable[[DevNum], None]] = []  # hear that a use was seen, or has ended
+        self.listeners: list[Callable[[DevNum], None]] = []  # are notified that a use was seen, or has ended
 
     def start(self, is_open: Callable[[DevNum], bool | None]) -> None:
         """Mark the devices that may be open as uncertain.

@@ -17,7 +17,7 @@ from enforcer.storage.disk_access import DiskAccess
 
 log = logging.getLogger(__name__)
 PAUSE_S = 0.25  # at least, between two rounds
-RECENT_S = 15.0  # after an older look, the path may long be back
+RECENT_S = 15.0  # after an older check, the path may long be back
 PAUSE_FACTOR = 9  # times the CPU time of a round
 
 
@@ -28,7 +28,7 @@ class PathWatch:
         self._disks = disks
         self._waiting: dict[asyncio.Event, DevNum] = {}
         self._rounds: asyncio.Task[None] | None = None
-        self._queued_s: dict[DevNum, float] = {}  # the time of the last look, if it found no path
+        self._queued_s: dict[DevNum, float] = {}  # the time of the last check, if it found no path
 
     def is_queueing(self, dev: DevNum) -> bool:
         """Return True if I/O to the device would wait for a path now. Not for the loop."""

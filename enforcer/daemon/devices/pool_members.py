@@ -61,9 +61,10 @@ class PoolMembers:
         self._leases = leases
         self._members: dict[_Key, PoolMember] = {}
         self._by_lun = GroupIndex[str, _Key]()  # also by the resources of their pools
-        self.running: dict[PoolKind, frozenset[Pool]] = {}  # at the last look
+        self.running: dict[PoolKind, frozenset[Pool]] = {}  # at the last scan
         self.zfs_disks: list[set[DevNum]] = []  # of each imported pool, leased or not; see PoolWatch.find_zfs_disks
-        self.unscanned_kinds: set[PoolKind] = set()  # nobody has looked yet what leases from before this daemon are for
+        # Nobody has checked yet what leases from before this daemon are for.
+        self.unscanned_kinds: set[PoolKind] = set()
         # By stopped pool, the leased disks that have left it.
         self.former_members: dict[ResourceId, set[ResourceId]] = {}
         self.is_used: Callable[[ResourceId], bool] = lambda _: False  # something is open under exactly this lease

@@ -23,8 +23,8 @@ from enforcer.storage.identity.resolve import Generation, Identities
 from enforcer.storage.identity.system import SystemDevices
 
 log = logging.getLogger(__name__)
-BATCH_SIZE = 20  # devices that a thread looks at before they are judged
-MAX_TRIES = 3  # looks at a device that changes meanwhile
+BATCH_SIZE = 20  # devices that a thread scans before they are judged
+MAX_TRIES = 3  # scans of a device that changes meanwhile
 _MD_MAJOR = 9
 Describe = Callable[[Sequence[DevNum]], list[tuple[Generation, Device]]]
 
@@ -125,7 +125,7 @@ class Scanner:
         for begin in range(0, len(wanted), BATCH_SIZE):
             batch = wanted[begin : begin + BATCH_SIZE]
             found = await self._scan_batch(batch, self._identities.resolve_many)
-            # The first open of a started array changes its sequence number, and no event tells of that
+            # The first open of a started array changes its sequence number, and no event reports that
             # (md_check_events in drivers/md/md.c).
             if arrays := [dev for dev in batch if dev not in found and dev.major == _MD_MAJOR]:
                 await self._scan_batch(arrays, self._identities.resolve_many)
@@ -177,14 +177,14 @@ class Scanner:
             if generation(dev) != before or (before is None and not opened):
                 continue
             if before is None and dev in self._classifier.gone:
-                # It was deleted. To classify it would bring it back for good, because no further event tells of that.
+                # It was deleted. To classify it would bring it back for good, because no further event reports that.
                 known = self._catalogue.known.get(dev)
                 found[dev] = replace(known.device, problem=device.problem) if known else device
             elif scan_number > self._catalogue.last_scan.get(dev, 0):
                 self._catalogue.last_scan[dev] = scan_number
                 found[dev] = self.classify(dev, device).device
             elif dev in self._catalogue.known and not self._classifier.is_loading(dev):
-                found[dev] = self._catalogue.known[dev].device  # from a look that began later and was faster
+                found[dev] = self._catalogue.known[dev].device  # from a scan that began later and was faster
         return found
 
     def _forget_missing(self, present: Collection[DevNum]) -> None:

@@ -16,7 +16,7 @@ from enforcer.linux.files import fs_shutdown
 from enforcer.linux.files.syncfs import syncfs
 from enforcer.model.disks.resource import DevNum
 
-#: Shuts the filesystems on some devices down, and tells of each that is done.
+#: Shuts the filesystems on some devices down, and reports each that is done.
 ShutDown = Callable[[list[DevNum], Callable[[DevNum], None]], None]
 _SHUTDOWN_S = 5.0  # a filesystem that hangs must not keep the raw users going
 

@@ -39,7 +39,7 @@ class FenceAgents:
     def __init__(self, settings: FencingSettings, local_node: str, *, switch_off: SwitchOff = switch_off) -> None:
         self.local_node, self.on_demand, self.switch_off = local_node, settings.on_demand, switch_off
         self._nodes = settings.nodes
-        for node, agent in settings.nodes.items():  # better heard of now than when it is needed
+        for node, agent in settings.nodes.items():  # better reported now than when it is needed
             if problem := untrusted_reason(agent.program):
                 log.warning("%s cannot be fenced: %s %s", node, only_program(agent.program), problem)
 

@@ -58,6 +58,6 @@ class FenceVerbs:
         except NotOff as error:
             if not error.output:
                 raise
-            # A new error, because a fencing on demand may wait for the same one, and tells it to anybody.
+            # A new error, because a fencing on demand may wait for the same one, and reports it to anybody.
             raise NotOff(f"{error}; it said: {error.output}", hint=error.hint) from None
         return dataclasses.asdict(fenced)

@@ -3,8 +3,8 @@
 
 A fencing counts only if it certainly ended the boot that holds the leases:
 
-- It began after that boot was known here: an earlier look at the manager's fencings did not show it, neither done nor
-  under way, and it was done later than that look. Both are asked, because each alone can be wrong. A manager that has
+- It began after that boot was known here: an earlier read of the manager's fencings did not show it, neither done nor
+  under way, and it was done later than that read. Both are asked, because each alone can be wrong. A manager that has
   lost its history gets it back from other nodes, with the times of their clocks.
 - It took the node's power, or reset the node. After a fencing that only cuts the node off its storage or its network,
   the node runs on. Its leases stay, and the log says what to type.
@@ -15,10 +15,10 @@ A freshly started manager learns its history of fencings late. So a boot that is
 history as it is ``SETTLE_S`` later. A boot that was compared with the whole history before stays so: whatever makes the
 manager silent for a moment, such as the loss of a node, must not hide the fencing that follows.
 
-On a shared store, a boot is known from its session on. A node may be fenced before a look has shown its first lease.
+On a shared store, a boot is known from its session on. A node may be fenced before a read has shown its first lease.
 
 The start that follows a fencing has just had the manager read for its opinion. That answer can prove the fencing too,
-if every boot was known before: only a boot's first look must be later than the read of the store.
+if every boot was known before: only a boot's first read of the fencings must be later than the read of the store.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class ManagerFencings:
         boots = [boot for key in keys if (boot := self._boots.get(key)) and not boot.is_fenced]
         if self._refresh_lock.locked() or self._recent_if_new():
             await self._try_refresh(is_poll=False, only_news=True)
-            if any(boot.is_fenced for boot in boots):  # perhaps by the look that was under way
+            if any(boot.is_fenced for boot in boots):  # perhaps by the read that was under way
                 return True
         return bool(await self.refresh() & {node for node, _ in keys})
 

@@ -31,7 +31,7 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.json_fields import mapping, text
 
 log = logging.getLogger(__name__)
-_REFRESH_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
+_REFRESH_NS = 8_000_000_000  # between two refreshes of this node's own status, unless somebody asks
 _Standbys = Sequence[tuple[str, Sequence[Obstacle]]]
 
 
@@ -63,8 +63,8 @@ class HealthReport:
         self._sections = sections
         self._accept = accept
         self._cluster = cluster
-        self._state = NodeState(me.boot_id)  # without the guards, at the last look
-        self._covered: CoverageResult | None = None  # at the last look
+        self._state = NodeState(me.boot_id)  # without the guards, at the last refresh
+        self._covered: CoverageResult | None = None  # at the last refresh
         self._next_ns = 0
         self._written: tuple[object, str] = (None, "")
         self._others: Sequence[NodeRecord] | None = None

@@ -25,7 +25,7 @@ _Places = Callable[[Sequence[HeldLease]], Awaitable[Sequence[HeldLease]]]
 _FENCES_S = 1.0
 _MAX_WITH_DISKS = 50
 _MAX_LEASES = 1000
-_CLUSTER_CODES = (*BETWEEN_NODES, "stranded", "standby-not-ready")  # a new look at all nodes has these too
+_CLUSTER_CODES = (*BETWEEN_NODES, "stranded", "standby-not-ready")  # a new check of all nodes has these too
 # Not peer-unguarded: the peer may have reloaded at the same moment, and not have published yet.
 _BOOT_CODES = ("boot-fails", "boot-starts-stack", "boot-unmounted")
 _WITHOUT_RULE = ("resource-disk-unguarded", "lun-without-rule", "group-disk-unguarded")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Decides which node has used a stack last. No I/O.
 
-The last grant on a LUN cannot tell that: the LUN may hold other volumes, a probe gets a grant too, and Kubernetes
+The last grant on a LUN cannot show that: the LUN may hold other volumes, a probe gets a grant too, and Kubernetes
 forgets it. So each node publishes a *rank* for its stacks among its LUNs, where it outlasts the node's session. A
 rank is normally the token of the node's lease, and tokens only grow.
 

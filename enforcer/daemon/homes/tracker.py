@@ -29,7 +29,7 @@ from enforcer.model.disks.resource import Device, Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 
 log = logging.getLogger(__name__)
-_USER_SCAN_S = 27.0  # between two looks for the services that use a stack; a multiple of the other loops' periods
+_USER_SCAN_S = 27.0  # between two scans for the services that use a stack; a multiple of the other loops' periods
 _MAX_USERS = 32  # of one stack
 
 

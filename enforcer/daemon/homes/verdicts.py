@@ -31,7 +31,7 @@ _DISKS_S = 90.0  # systemd's default limit for a device
 _DAY_S = 86_400.0
 _UNPUBLISHED_S = 60.0
 _ANSWER_S = 10.0
-_HOLDER_S = 15.0  # a probe or a command of LVM lets go by then
+_HOLDER_S = 15.0  # a probe or a command of LVM has released the disk by then
 
 
 class StartVerdict(NamedTuple):

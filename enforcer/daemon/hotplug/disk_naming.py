@@ -15,7 +15,7 @@ from enforcer.daemon.devices.scanner import Scanner
 from enforcer.storage.identity.given_names import GivenNameResolver
 
 log = logging.getLogger(__name__)
-EVERY_S = 3.0  # udev makes its links some time after the kernel has told of a disk
+EVERY_S = 3.0  # udev makes its links some time after the kernel has announced a disk
 
 
 class DiskNaming:

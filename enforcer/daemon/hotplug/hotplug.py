@@ -18,9 +18,9 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage.uevents import UeventSocket
 
 log = logging.getLogger(__name__)
-_FIRST_PAUSE_S = 1.0  # after a failure, which costs a look at every device
+_FIRST_PAUSE_S = 1.0  # after a failure, which costs a scan of every device
 _MAX_PAUSE_S = 8.0
-BATCH_SIZE = 50  # devices that are looked at before it is heard again what has gone
+BATCH_SIZE = 50  # devices that are scanned before removals are handled again
 
 
 class Hotplug:
@@ -40,8 +40,8 @@ class Hotplug:
         ``changed`` is called when devices appear or change, and ``on_scanned`` after they were scanned.
         """
         self._devices, self._partitions, self._changed = devices, partitions, changed
-        self._due: dict[DevNum, bool] = {}  # devices to be looked at -> whether the kernel has just read their table
-        self._scan_at_event: dict[DevNum, int] = {}  # by new map, the latest look that had begun at its last event
+        self._due: dict[DevNum, bool] = {}  # devices to be scanned -> whether the kernel has just read their table
+        self._scan_at_event: dict[DevNum, int] = {}  # by new map, the latest scan that had begun at its last event
         self._needs_full_rescan = False
         self.on_scanned = on_scanned
         self._work = asyncio.Event()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Has multipathd try again after the gate has refused it a table.
+"""Makes multipathd try again after the gate has refused it a table.
 
 multipathd tries a table a few times, and then gives up its map: new paths stay orphans, and nobody reinstates the old
 ones (ev_add_path and ev_remove_path in multipathd/main.c). ``multipathd reconfigure`` mends all of that.

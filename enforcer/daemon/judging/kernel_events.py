@@ -47,7 +47,7 @@ _MAP_IN_USE = " and it may be meant for a guarded map that is leased or in use"
 _POOL_REMEDY = "add the disk with mdadm or zpool, which take both leases"
 _CONFLICT_REMEDY = "end one of the two uses and check the filesystem; enforcer who"
 _DENIED_REMEDY = "see whether the upcall mount has its label, and let the caller's domain read it: enforcer doctor"
-_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
+_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc gives a task's start time in this unit
 _ZFS_OPENS_NS = 30_000_000_000  # for so long after a command, ZFS may open its disks
 _ALARMS = {
     Alarm.TASKS_FULL: "too many tasks at once: some of their mounts may be refused",
@@ -254,7 +254,7 @@ class KernelEventHandler:
     def _record(self, intent: Intent, verdict: Verdict, event: KernelEvent) -> None:
         """Record a verdict of the kernel. If this daemon was too late for it, add where its time went."""
         late = self._late(intent.id)
-        # The daemon was neither dead nor late, and the caller may still hear the reason.
+        # The daemon was neither dead nor late, and the caller may still receive the reason.
         if self._hidden_memory_verdict(intent.id):
             self._recorder.record_verdict(intent, replace(verdict, source=Source.GUARD), event.start_ns // _TICK_NS)
             return

@@ -23,7 +23,7 @@ from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.words import spelling
 from enforcer.util.escape import for_terminal, from_bytes
 
-_END_S = 35.0  # the end of a mount may never be told; this is longer than any question about it takes
+_END_S = 35.0  # the end of a mount may never be reported; this is longer than any question about it takes
 
 
 class PassedMounts:

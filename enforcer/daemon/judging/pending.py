@@ -29,8 +29,8 @@ from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 ABANDONED_S = 3.0  # a caller that runs on after a signal and does not come back within this has given up
-NOTIFY_S = 0.25  # how long a refused caller is kept so that it can be told why
-STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached anew
+NOTIFY_S = 0.25  # how long a refused caller is kept so that it can be sent the reason
+STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached again
 KEPT_NS = 60_000_000_000  # how long a verdict waits for a caller that is stopped or frozen
 LOADS_NS = 1_000_000_000  # for so long, the table loads of one program share one reading of its build id
 _MAX_LATE = 1024
@@ -66,7 +66,8 @@ class PendingRequests:
         self._by_key: dict[tuple[object, ...], Request] = {}
         self._by_read: dict[int, Request] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._last_loader: tuple[object, int, object] = None, 0, None  # who has loaded a table last, when, and its look
+        # The last caller to load a table, when, and its prefetch.
+        self._last_loader: tuple[object, int, object] = None, 0, None
         self.late: dict[int, Verdict] = {}  # left to the kernel, by the number under which its event will come
         self.counts = {"asks": 0, "joined": 0, "permits": 0, "refusals": 0, "would_refuse": 0}
 

@@ -35,9 +35,9 @@ class DepartedNodes:
                 log.exception("the search for nodes that have left failed; retrying")
 
     async def only_fenced(self, seen: Mapping[str, frozenset[str]]) -> Mapping[str, frozenset[str]]:
-        """Retire those of these nodes that have left, and select as ``NodeRetirer.only_fenced`` does."""
+        """Retire those of these nodes that have left, and return ``NodeRetirer.luns_with_only_fenced_peers``."""
         for node in sorted(frozenset[str]().union(*seen.values())):
-            with contextlib.suppress(EnforcerError):  # the node that looks after it says why
+            with contextlib.suppress(EnforcerError):  # the node that handles it reports why
                 if await self._departures.retire(node):
                     self._read_again()
         return await self._departures.luns_with_only_fenced_peers(seen)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The stage for a map that a driver puts on a block volume which nodes share, as Longhorn v2 does.
 
-The table comes before the kubelet's bind, so nothing tells yet which claim it is for. While a pod of this node waits
+The table comes before the kubelet's bind, so nothing shows yet which claim it is for. While a pod of this node waits
 for such a volume, every passive map loads without a lease. That permits no write: an open of the map is shared only
 with the kubelet's bind, and a mount is exclusive.
 

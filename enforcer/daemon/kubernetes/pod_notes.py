@@ -22,7 +22,7 @@ from enforcer.storage.usage.kubelet_mounts import kubelet_mounts
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 
-RETRY_S = 300.0  # until it looks again for the pod of a mount that has none
+RETRY_S = 300.0  # until it searches again for the pod of a mount that has none
 
 NoteWriter = Callable[[Collection[ResourceId], Mapping[str, str]], Awaitable[None]]
 
@@ -37,7 +37,7 @@ class PodNotes:
         self, find: FindWorkload, note: NoteWriter, devices: Catalogue, leases: Leases, disks: DiskAccess
     ) -> None:
         self._find, self._note, self._devices, self._leases, self._disks = find, note, devices, leases, disks
-        self._done: dict[ResourceId, tuple[object, float]] = {}  # what was looked at, and until when that holds (ns)
+        self._done: dict[ResourceId, tuple[object, float]] = {}  # what was checked, and until when that holds (ns)
         self._noted_reasons: dict[tuple[ResourceId, int], str] = {}  # what was noted in the lease with this token
 
     async def run_once(self) -> None:

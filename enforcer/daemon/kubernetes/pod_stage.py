@@ -60,7 +60,7 @@ class PodStage:
     async def _workload(self, request: Request, device: Device) -> Workload | None:
         if request.kind is not UseKind.MOUNT and (bound := await self._find(await self._bind_paths(device))):
             return bound
-        # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
+        # A caller's memory may hang, and mount(8) passes its target to the kernel only after the gate.
         request.arguments = tuple(await asyncio.to_thread(read_arguments, self._disks.root, request.entry.tid))
         found = await self._find([request.intent.target, *request.arguments])
         return found and replace(found, block=False)

@@ -22,7 +22,7 @@ from enforcer.stores.kubernetes.workloads.waiting_pods import PendingVolumes, ke
 from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
-_PAUSE_S = 5.0  # after each look, which lists this node's pods once
+_PAUSE_S = 5.0  # after each check, which lists this node's pods once
 _MAX_ATTEMPTS = 3  # for one refusal: a holder notes its claim a few seconds after its grant
 _MAX_WAITING = 50
 

@@ -166,7 +166,7 @@ class ReplayStage:
     async def _refuse_early_open(self, request: Request, device: Device) -> Verdict | None:
         """Refuse once if btrfs has opened the device before the gate could ask.
 
-        It looks at the flag only at that open (btrfs_open_one_device, fs/btrfs/volumes.c), so a remount could write.
+        It checks the flag only at that open (btrfs_open_one_device, fs/btrfs/volumes.c), so a remount could write.
         """
         if not _will_be_reader(request) or not _has_opened(request) or self._is_read_only(device):
             return GO_ON

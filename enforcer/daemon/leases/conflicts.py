@@ -61,7 +61,7 @@ class ConflictTracker:
         self._previous: dict[ResourceId, DoubleUse] = {}
         self._found_on: dict[ResourceId, DevNum] = {}  # the devices of both
         self._reported: dict[tuple[str, str, ResourceId], _ConflictReport] = {}  # what was shouted, and is not over
-        self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
+        self._unleased: dict[str, bool] = {}  # the warnings of unleased uses, and whether this round found each again
         self.without_lease: dict[str, str] = {}  # the same warnings -> their devices
         self._objections: dict[DevNum, str] = {}  # those of them that a lease does not end
         self.known: tuple[DoubleUse, ...] = ()

@@ -31,16 +31,16 @@ class OwnLease:
     state: LeaseState
     permits: dict[int, int] = field(default_factory=dict)  # number of the request -> boot clock ns when it is forgotten
     uncounted: bool = False  # in use before the kernel began to count
-    readopted: bool = False  # what it was used for is told by what is in use now
+    readopted: bool = False  # what it was used for is inferred from what is in use now
     refused: bool = False  # whoever it was granted for was not permitted, so he has written nothing
     scanned_ns: int = 0  # for uses that were not counted
     left_over_ns: int = 0  # for counts without a use
     mapped: bool | None = None  # maps may have taken the device under it; None: its facts say what it is for
     unconfirmed: bool = False  # ``lease`` has stricter terms than the store has confirmed
-    kept: KeptReason | None = None  # why the last try to give it back has failed, although nothing seemed to use it
-    forfeit: bool = False  # this node has heard of its fencing or eviction, so another node may take the lease
+    kept: KeptReason | None = None  # why the last try to release it has failed, although nothing seemed to use it
+    forfeit: bool = False  # this node has learned of its fencing or eviction, so another node may take the lease
     after_handover: bool = False  # blocks may still be cached from a time in which another node could write too
-    release_sent: bool = False  # the store was told to release it, and it has not been live since
+    release_sent: bool = False  # the store was asked to release it, and it has not been live since
     _granted_ns: int = field(default=0, init=False, compare=False)
 
     @property
@@ -74,8 +74,8 @@ class Holdings(dict[ResourceId, OwnLease]):
     def __init__(self) -> None:
         super().__init__()
         self.changed: set[ResourceId] = set()  # until that is published
-        self.changed_for_queue: set[ResourceId] = set()  # changed, until the queue of releases has heard of it
-        self.terms_changes = 0  # how often the store has told of other extents, or another hand-over, for what is held
+        self.changed_for_queue: set[ResourceId] = set()  # changed, until the queue of releases has been notified
+        self.terms_changes = 0  # how often the store has reported other extents, or another hand-over, for what is held
         self.on_terms_changed: Callable[[], None] = lambda: None
         self.pools: set[ResourceId] = set()  # of all that is held
         self._inside = GroupIndex[ResourceId, ResourceId]()  # a resource -> what is held of it

@@ -24,7 +24,7 @@ from enforcer.model.lifecycle import Phase
 from enforcer.node.named_lease_file import NamedLeaseEntry
 from enforcer.util.escape import for_terminal
 
-EVERY_S = 1.0  # how often to look whether the session lives
+EVERY_S = 1.0  # how often to check whether the session lives
 RELEASED, LOST = "given back", "lost"  # why a lease is gone
 _NAMED = {"lease-release": RELEASED, "lease-lost": LOST}  # notices of the audit log
 

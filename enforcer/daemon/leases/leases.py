@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Leases of this node: taken before the first use, kept as long as anything uses them, given back after the last.
+"""Leases of this node: taken before the first use, kept as long as anything uses them, released after the last.
 
 What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores.
-``acquirer.py`` takes the leases, and ``releaser.py`` gives them back. ``lease_parts.py`` builds the parts.
+``acquirer.py`` takes the leases, and ``releaser.py`` releases them. ``lease_parts.py`` builds the parts.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.model.disks.resource import Mode, ResourceId, ResourceSet
 from enforcer.stores.interface import LeaseStore
 
-#: Hears of all that is held, and what of it has changed, before the guard's table does.
+#: Is notified of all that is held, and what of it has changed, before the guard's table does.
 LedgerListener = Callable[[Mapping[ResourceId, OwnLease], Collection[ResourceId]], None]
 
 

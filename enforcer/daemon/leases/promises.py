@@ -107,7 +107,7 @@ class Promises:
         self._warned = False
         self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
         self._written: tuple[object, ...] | None = None  # None: unknown what the file says
-        with contextlib.suppress(OSError):  # tell and arm read again, and write nothing until that succeeds
+        with contextlib.suppress(OSError):  # publish and arm read again, and write only once that succeeds
             self._inherit()
 
     def offer(self, resources: frozenset[ResourceId]) -> GuaranteeOffer:
@@ -313,7 +313,7 @@ class Promises:
             if now is not None:
                 self._expected_until_ns.pop(resource, None)
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
-            # of what is being given back, only what the kernel counts may be in use
+            # of what is being released, only what the kernel counts may be in use
             reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is GuardLeaseState.LIVE
             if resource in self._armed:
                 if self._live_guarantee(resource) is not None:

@@ -47,7 +47,7 @@ class StoreComparison:
     async def refresh(self, snapshot: StoreReader | None = None) -> tuple[HeldLease, ...]:
         """Learn what others hold, and return the store's leases. Raises StoreUnavailable.
 
-        ``snapshot``: a look at the store that has just been taken.
+        ``snapshot`` is a read of the store that has just been made.
         """
         snapshot = snapshot or self._store
         everything = await snapshot.leases()

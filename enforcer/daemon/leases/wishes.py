@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Wishes: a node tells the others that a caller waits for something.
+"""Wishes: a node notifies the others that a caller waits for something.
 
 A wish is a lease on a resource of its own, so every store can keep it, and its token gives it a place in a queue. No
-permit depends on one: without it, a caller only waits in vain.
+permit depends on one: without it, a caller only waits until it times out.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from enforcer.util.errors import EnforcerError
 WRITE_S = 1.5
 FOR, GUEST = "for", "guest"  # its facts
 _MAX_AWAITED = 4  # each costs two writes, and the holder can put only a few releases first
-_WAITED_S = 2.0  # the holder is told only after this, because most waits are over sooner
+_WAITED_S = 2.0  # the holder is notified only after this, because most waits are over sooner
 
 
 class Wishes:

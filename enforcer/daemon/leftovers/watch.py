@@ -26,8 +26,8 @@ from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.findings import Finding, finding
 
 log = logging.getLogger(__name__)
-_UMOUNT_S = 0.1  # most filesystems have gone by then, and need no look at Pacemaker
-_LEAVING_S = 0.1  # between two looks while Pacemaker shuts down
+_UMOUNT_S = 0.1  # most filesystems have gone by then, and need no query to Pacemaker
+_LEAVING_S = 0.1  # between two checks while Pacemaker shuts down
 _POLL_S = 1.0
 _ANSWER_S = 2.0
 _REPUBLISH_S = 30.0  # a note may get lost

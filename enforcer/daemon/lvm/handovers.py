@@ -73,7 +73,7 @@ class Handovers:
         await self._end_finished(stored, {wish.handover for wish in wishes})
         for wish in wishes:
             if wish.handover not in self._answering and self._may_be_written(wish.resource):
-                # a manager or a look at all processes may take long, and the caller of this has other work
+                # a manager or a scan of all processes may take long, and the caller of this has other work
                 self._answering[wish.handover] = asyncio.create_task(self._answer(wish))
 
     def close(self) -> None:

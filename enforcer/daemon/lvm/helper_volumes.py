@@ -34,7 +34,7 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 
-_KEEP_S = 0.5  # between two looks at a helper that has not opened its volume yet
+_KEEP_S = 0.5  # between two checks of a helper that has not opened its volume yet
 _PERMITS = itertools.count(-(1 << 96), -1)  # negative, as those for a process, and far from the numbers of requests
 
 

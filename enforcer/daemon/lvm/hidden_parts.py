@@ -5,7 +5,7 @@ After a refused table, LVM removes only the maps below the same parent, and goes
 (dm_tree_preload_children, libdm-deptree.c). A part that is left keeps LVM from activating the volume later. Nothing is
 left if the first part is refused, and all others too.
 
-These looks only make a request ask for more leases. So if one fails, the request goes on without it.
+These reads only make a request ask for more leases. So if one fails, the request goes on without it.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class HiddenParts:
     ) -> tuple[list[Volume], list[DevNum]]:
         """Read which volumes are activated together with this part, and on which disks they lie."""
         try:
-            async with asyncio.timeout(remaining_s() / 2 or None):  # a degraded volume must still get its turn
+            async with asyncio.timeout(remaining_s() / 2 or None):  # a degraded volume must still have time left
                 with own_timeouts():
                     snapshot = await self._parts.groups.read_group(disks)
         except (OSError, EnforcerError):

@@ -67,7 +67,7 @@ class LvmCommandNeeds:
         """Return the need of task ``tid``, which runs the command and opens this disk."""
         paths = command.emptied_disks() or command.scope()
         named = await asyncio.to_thread(_resolve_paths, tid, paths) if paths else []
-        # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
+        # The copy of a group has the UUIDs of its original. Only the command line shows which disks are meant.
         of_copy = command.name == "vgimportclone"
         asked = filter(None, named) if of_copy else ()
         try:  # pvck repairs one disk, and must do so beside the uses of its group
@@ -129,7 +129,7 @@ class LvmCommandNeeds:
         # vgimportclone gives new UUIDs to the disks of a copy, but not to its volumes.
         found |= {(disk, key) for disk, key in elsewhere if not labels[disk] or labels[disk] in group.disks}
         unseen = {uuid: key for key, part in parts.items() for uuid in part.disks() if not places[uuid]}
-        if unseen:  # a lease of a whole disk does not tell its volumes, so each that cannot be read here may be it
+        if unseen:  # a lease of a whole disk does not name its volumes, so each that cannot be read here may be it
             labels = await self._labels(filter(_is_shared_disk, theirs))
             found |= {(disk, min(unseen.values())) for disk, uuid in labels.items() if uuid is None or uuid in unseen}
         shown = {part.name: whole.name for whole in parts.values() if whole.visible for part in group.parts(whole)}

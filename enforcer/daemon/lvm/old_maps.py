@@ -75,7 +75,7 @@ class OldMaps:
         """Set up the comparison. ``on_groups`` gets the groups that a periodic comparison has read."""
         self._on_groups = on_groups
         self._devices, self._maps, self._groups, self._uses, self._notice = devices, maps, groups, uses, notice
-        self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
+        self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which scan it was so
         self._known: tuple[KnownDevice, ...] | None = None  # the devices, when all tables were last read
         self._tables_by_disks: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
         self._compared: dict[tuple[DevNum, ...], _MapComparison] = {}
@@ -101,7 +101,7 @@ class OldMaps:
                 table = await asyncio.to_thread(self._read_table, dev)
             except (OSError, EnforcerError) as error:
                 return Denied(LeaseStatus.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
-            self._tables[dev] = found, table  # only for the regular look: each use reads the table anew
+            self._tables[dev] = found, table  # only for the regular check: each use reads the table again
             if table is not None and (denied := await self.check_table(table, reads=reads, exact=dev in exact)):
                 return denied
         return None
@@ -111,7 +111,7 @@ class OldMaps:
     ) -> Denied | None:
         """Return a denial if the table does not match its group.
 
-        ``command`` names who activates the volume. That takes no lease, and the first use compares anew. So the group
+        ``command`` names who activates the volume. That takes no lease, and the first use compares again. So the group
         as it was read for the same command is enough to permit it, and so is a read after the same grant for a use. A
         refusal always goes by the disks.
         """

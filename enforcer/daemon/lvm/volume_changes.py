@@ -87,7 +87,7 @@ class VolumeChangeStage:
                 _set_resources(request, disk, await needs.whole_disks(need))
             return GO_ON
         if not need.known and not command.is_harmless() and command.name not in _REPAIRS:
-            return GO_ON  # no disk tells its volumes; the lease of the whole disk covers those that lie on this one
+            return GO_ON  # no disk lists its volumes; the lease of the whole disk covers those that lie on this one
         is_plain = not takes_disk and self._may_take_whole(need)
         if is_plain and (agent := await starting_agent_pid(self._agreement.manager, request)):
             return await self._lease_for_start(request, disk, need, agent)

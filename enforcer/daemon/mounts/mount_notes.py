@@ -24,7 +24,7 @@ from enforcer.storage.usage.running_stacks import device_path
 
 _PAUSE_S = 0.05
 _SCAN_AFTER = (1, 2, 4, 8, 16, 32, 64, 128)  # after so many pauses
-_FULL_SCAN_AFTER = (4, 128)  # these looks search all processes for the caller's namespace
+_FULL_SCAN_AFTER = (4, 128)  # these scans search all processes for the caller's namespace
 _MAX_PENDING = 1024
 
 
@@ -95,7 +95,7 @@ class MountNotes:
             if target and known:
                 facts = {"event": event_id(self._boot_id, intent.id), "fstype": intent.fstype}
                 self._note(known.device, "is mounted", target, facts)
-                if intent.id not in self._awaited:  # it was unmounted during this look
+                if intent.id not in self._awaited:  # it was unmounted during this scan
                     del self._reported[each.dev]
             if target or each.pauses == _SCAN_AFTER[-1]:
                 self._awaited.pop(intent.id, None)

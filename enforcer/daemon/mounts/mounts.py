@@ -39,7 +39,7 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
-EVERY_S = 3.0  # how often to ask for changes of which no event tells
+EVERY_S = 3.0  # how often to ask for changes that no event reports
 SOON_S = 0.1  # after an event
 MAX_SCANS = 10  # for the mount point of a filesystem whose caller has not said where to
 MAX_PERMITS = 1024  # that are remembered until their mounts are done
@@ -116,7 +116,8 @@ class MountTracker:
             case EventKind.SB_GONE:
                 block = self._superblocks.on_gone(event)
                 if block is not None and block.id in self._reported:
-                    self._report_end(block, MountEnd.UNMOUNTED)  # now, so that it is told before the end of the lease
+                    # Report it now, before the end of the lease.
+                    self._report_end(block, MountEnd.UNMOUNTED)
             case EventKind.UMOUNT:
                 self._superblocks.on_unmounted(event.dev)
             case _:
@@ -215,7 +216,7 @@ class MountTracker:
         before, mounter = self._reported.get(block.id), block.mounter
         if block.gone and before is not None:
             return
-        if block.gone and not mounter.target:  # it was unmounted before the first look
+        if block.gone and not mounter.target:  # it was unmounted before the first scan
             mounter = replace(mounter, target=block.former_target)
         if not mounts and not block.gone and not mounter.target and block.failed_scans < MAX_SCANS:
             block.failed_scans += 1

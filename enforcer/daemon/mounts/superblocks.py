@@ -2,7 +2,7 @@
 """Every superblock on a block device of this node, guarded or not.
 
 A superblock, and not a mount point, is what uses a device: after a lazy umount, or in another mount namespace, a
-filesystem is mounted although nobody sees it. The kernel tells when a superblock is handed out, and when it is gone
+filesystem is mounted although nobody sees it. The kernel reports when a superblock is handed out, and when it is gone
 (bpf/note.h, bpf/supers.h). The table ``supers`` has all of them, so a lost event costs a few seconds.
 
 What was mounted before enforcement began is in no table. ``Devices`` knows of it (``Device.in_use``).
@@ -46,8 +46,8 @@ class Superblock:
     since_ns: int
     mounter: Mounter = UNKNOWN_MOUNTER
     gone: bool = False
-    end_reported: bool = False  # its end is told
-    failed_scans: int = 0  # for its mount points, in vain
+    end_reported: bool = False  # its end is reported
+    failed_scans: int = 0  # for its mount points, without a result
     former_target: str = ""  # the mounter's, once there was an umount
 
     @property

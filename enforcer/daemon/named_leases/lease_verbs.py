@@ -23,7 +23,7 @@ from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError, LeaseLost, LeaseTaken, UsageError
 
 RELEASE_S = GRACE_S + 5.0  # of which the clients know
-MAX_COMMAND_CHARS = 200  # characters that the other nodes are told
+MAX_COMMAND_CHARS = 200  # characters that are published to the other nodes
 
 
 class LeaseVerbs:

@@ -61,7 +61,7 @@ def _from_pidfd(pid: int, descriptor: int) -> OwnerProcess:
     try:
         stat = process.stat(pid)
         found = OwnerProcess(pid, stat.start_ticks, descriptor, from_bytes(stat.comm))
-        if found.has_ended():  # so /proc may have told of another one
+        if found.has_ended():  # so /proc may have described another one
             raise ProcessLookupError(f"process {pid} has ended")
     except (OSError, ValueError) as error:
         os.close(descriptor)

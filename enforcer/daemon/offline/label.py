@@ -14,7 +14,7 @@ def unlabel(chosen: Settings) -> str:
 
     Raises nothing.
 
-    ``chosen`` may be the defaults that ``settings.for_repair`` gives for a file with a mistake.
+    ``chosen`` may be the defaults that ``settings.load_for_repair`` gives for a file with a mistake.
     """
     if chosen.file and chosen.store.kind is not StoreKind.KUBERNETES:
         return ""

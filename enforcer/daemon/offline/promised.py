@@ -21,7 +21,7 @@ from enforcer.storage.usage.process_scans import SharedProcessScan
 
 class PromisedLeases(NamedTuple):
     disks: Sequence[str]
-    uses: Sequence[str]  # clauses; a doubt is a use
+    uses: Sequence[str]  # clauses; an uncertain use counts too
 
 
 def scan(chosen: Settings, disks: DiskAccess) -> PromisedLeases:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Reads from the kernel which btrfs filesystems and LVM RAID volumes run on several devices.
 
-A grant does not tell that: the use may be older than the daemon, and ``btrfs device add`` asks only for the new disk.
+A grant does not show that: the use may be older than the daemon, and ``btrfs device add`` asks only for the new disk.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 """Finds the leased disks that have left a stopped pool.
 
 The lease of a pool goes after those of its members, however late these are. Otherwise the next node would start without
-them, perhaps on an outdated half. Only a disk whose label no longer names the pool lets it go earlier.
+them, perhaps on an outdated half. Only a disk whose label no longer names the pool does not delay the release of the
+pool's lease.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 _SOON_S = 0.2
-_ALERT_NS = 3_000_000_000  # for so long after a change, it looks every _SOON_S
+_ALERT_NS = 3_000_000_000  # for so long after a change, it scans every _SOON_S
 _LISTING_WAIT = WaitPolicy(4.0)
 _MARKERS = {PoolKind.MD: "proc/mdstat", PoolKind.ZFS: "proc/spl"}  # there while the driver is loaded
 
@@ -157,7 +157,7 @@ class PoolWatch:
         async with self._locks[kind]:
             adopted = self._store.adopted
             before = [member for member in self._members.all() if member.kind is kind]
-            # Before the look: a process that ends later may have started a pool that the look has missed.
+            # Before the scan: a process that ends later may have started a pool that the scan has missed.
             active = {member.requester for member in before if member.requester and _is_active(member.requester)}
             try:
                 loaded = (self._disks.root / _MARKERS[kind]).exists()

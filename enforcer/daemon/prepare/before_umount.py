@@ -36,7 +36,7 @@ from enforcer.util.escape import from_bytes
 log = logging.getLogger(__name__)
 _ANSWER_S = 1.0  # for the answer, before the caller's time is over
 _UMOUNT_S = 3.0  # within which the kernel has unmounted it, or has not
-_NOTIFY_S = 0.25  # how long the caller is kept so that it can be told
+_NOTIFY_S = 0.25  # how long the caller is kept so that it can be notified
 _POLL_S = 0.1
 _MAX_SHOWN = 3  # of those who are in the way
 _AT_SHUTDOWN = ("enforcer-drain.service", "blk-availability.service")  # the second one is LVM's
@@ -70,7 +70,7 @@ class UmountClearer:
         mount = _find_mount(request)
         rule = self._rule(request, mount) if mount is not None else None
         if mount is None or rule is None or mount.id in self._in_progress or self._must_not_wait(request):
-            return replace(permit, final=False)  # the kernel tells of it by itself
+            return replace(permit, final=False)  # the kernel reports it by itself
         self._in_progress.add(mount.id)
         try:
             message = await self._stop_users(request, mount, rule)
@@ -140,7 +140,7 @@ class UmountClearer:
     async def _send_umount_result(self, child: asyncio.subprocess.Process, mount: Mount) -> None:
         """Send the outcome of the umount to the program."""
         end_s = asyncio.get_running_loop().time() + _UMOUNT_S
-        while (mounted := _is_mounted(mount)) and asyncio.get_running_loop().time() < end_s:  # noqa: ASYNC110, none tells
+        while (mounted := _is_mounted(mount)) and asyncio.get_running_loop().time() < end_s:  # noqa: ASYNC110, no event reports it
             await asyncio.sleep(_POLL_S)
         assert child.stdin is not None
         with contextlib.suppress(ConnectionError):

@@ -2,7 +2,7 @@
 """The step ``iscsi``: one login for each portal that has no session yet.
 
 One ``iscsiadm --login`` for all portals would not do. It waits two minutes for a portal that is silent, fails if any
-portal fails or has a session, and does not tell which sessions it made (usr/session_mgmt.c of open-iscsi 2.1).
+portal fails or has a session, and does not report which sessions it made (usr/session_mgmt.c of open-iscsi 2.1).
 """
 
 from __future__ import annotations

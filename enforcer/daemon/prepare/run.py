@@ -26,7 +26,7 @@ from enforcer.linux.systemd import SystemdBus
 log = logging.getLogger(__name__)
 _PAUSE_S = 0.5  # between two tries
 _LIST_S = 5.0
-_UNDO_TRIES = 10  # the daemon may still have a disk open to give its lease back
+_UNDO_TRIES = 10  # the daemon may still have a disk open to release its lease
 
 
 @dataclass(frozen=True, slots=True)

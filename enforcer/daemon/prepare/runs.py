@@ -116,7 +116,7 @@ class PreparationRuns:
     def on_permit(self, caller: object, dev: DevNum) -> None:
         """Record that the caller's mount starts now. ``on_mount_done`` reports its result."""
         for each in self._runs_of(caller):
-            each.devices.setdefault(dev, caller)  # if this daemon ends now, the next one has to look there
+            each.devices.setdefault(dev, caller)  # if this daemon ends now, the next one has to check there
         self.on_changed()
         self._schedule_mount_check(caller, dev, _MOUNT_S)
 
@@ -131,7 +131,7 @@ class PreparationRuns:
     def on_deviceless_mount(self, caller: object) -> None:
         """Record the mount of a filesystem without a device.
 
-        The kernel does not tell when a filesystem without a device is gone, so what was done for it stays.
+        The kernel does not report when a filesystem without a device is gone, so what was done for it stays.
         """
         for each in self._runs_of(caller):
             each.callers.discard(caller)

@@ -62,7 +62,7 @@ def working_portals(target: str) -> set[Portal]:
 
 
 def _portal(session: Path) -> Portal:
-    """Return the portal that the login named. The target may have redirected it, and some adapters tell only that."""
+    """Return the portal that the login named. The target may have redirected it, and some adapters report only that."""
     name = f"connection{session.name.removeprefix('session')}:0"
     place = session / "device" / name / "iscsi_connection" / name
     return Portal.of(

@@ -22,7 +22,7 @@ from enforcer.util.redact import without_login
 
 SESSION = "iscsi "  # how the names of what such a step brings begin
 _SITE_PREFIX = "run"  # the first word of what a program of the site brings
-_CHECK_S = 10.0  # for a command that only looks
+_CHECK_S = 10.0  # for a command that only reads
 
 
 @dataclass(frozen=True, slots=True)

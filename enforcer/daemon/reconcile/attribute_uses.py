@@ -24,7 +24,7 @@ from enforcer.model.disks.disk_facts import UnleasedUse
 log = logging.getLogger(__name__)
 CHECK_S = 10.0  # a lost value is restored after this time
 _ANSWER_S = 10.0
-_PAUSE_S = 0.1  # between looks, because a program may close its disk all the time
+_PAUSE_S = 0.1  # between scans, because a program may close its disk all the time
 _WITHDRAW_S = 2.0
 _ENDS = (EventKind.USE_END, EventKind.SB_GONE, EventKind.UMOUNT)
 

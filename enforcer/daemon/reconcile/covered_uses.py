@@ -104,7 +104,7 @@ class CoveredUses:
                 suspects.add(dev)
                 uses.write_off_closed(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.is_used(dev)):
-                    continue  # perhaps it just ends: looked at again in the next round
+                    continue  # perhaps it just ends: checked again in the next round
                 if not self.has_asked and self._pools is not None:
                     await self._pools.find_members()
                 self.has_asked = True

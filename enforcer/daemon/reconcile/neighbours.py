@@ -162,9 +162,9 @@ class NeighbourExchange:
         self._comparer = comparer
         self._absences = store if isinstance(store, EstimatesAbsences) else None
         self._sorted = _SortedRecords()
-        self._asked_ns = 0  # boot clock before the last look; its answer may have waited for this process
+        self._asked_ns = 0  # boot clock before the last read; its answer may have waited for this process
         self._published_uses = frozenset[UnleasedUse]()
-        self._wrong_uses = frozenset[UnleasedUse]()  # in this node's record, at the last look
+        self._wrong_uses = frozenset[UnleasedUse]()  # in this node's record, at the last read
 
     async def take_snapshot(self) -> StoreReader:
         """Read the store once, for all that a round needs. Raises StoreUnavailable."""

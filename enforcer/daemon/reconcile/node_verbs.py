@@ -38,7 +38,7 @@ class NodeVerbs:
         self._me, self._store, self._notice = me, store, notice
         self._clock = clock
         self._leases: tuple[HeldLease, ...] = ()
-        self._live: set[tuple[str, str]] = set()  # (node, boot id), at the last look
+        self._live: set[tuple[str, str]] = set()  # (node, boot id), at the last read
         self._last_heard_at: dict[tuple[str, str], str] = {}
         self._began = self._ago(0)
 

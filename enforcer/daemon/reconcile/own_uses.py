@@ -50,7 +50,7 @@ class OwnUses:
         ``uncovered()`` returns the guarded devices that the last round found in use without a lease, or None before the
         first.
         """
-        self._leaving = frozenset[ResourceId]()  # leases that are about to be given back under their uses
+        self._leaving = frozenset[ResourceId]()  # leases that are about to be released under their uses
         self._store_device = os.fsencode(store_device)
         self._devices = devices
         self._leases = leases
@@ -63,7 +63,7 @@ class OwnUses:
         self._sorted_at: object = None
         self._unguarded = set[DevNum]()
         self._system = set[DevNum]()
-        self._used = set[DevNum]()  # at the last look
+        self._used = set[DevNum]()  # at the last check
         self._used_before = set[DevNum]()  # in the round before
         self._inherited: frozenset[UnleasedUse] | None = None
         self._fitted_for: object = None

@@ -119,7 +119,7 @@ class Reconciler:
             self._state.error, self._state.stopped = str(stop), False  # the rest of this round may be slow, or fail
         try:
             return self._report is not None and await self._report()
-        except StoreStopped as error:  # this node cannot tell its uses, which another rebuild would not change
+        except StoreStopped as error:  # this node cannot report its uses, which another rebuild would not change
             raise ReportDue(str(error), hint=error.hint) if isinstance(stop, ReportDue) else error from None
 
     async def _sync_with_store(self) -> None:

@@ -34,7 +34,7 @@ from enforcer.settings import Settings
 
 log = logging.getLogger(__name__)
 MAX_NOTIFICATIONS = 16
-UMOUNT_EVENT_S = 5.0  # within which the kernel tells of an umount that was asked about
+UMOUNT_EVENT_S = 5.0  # within which the kernel reports an umount that was asked about
 VerdictListener = Callable[[Intent, Verdict], None]
 
 

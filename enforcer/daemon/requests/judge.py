@@ -43,7 +43,7 @@ class VolumeStages:
     load: Stage
     change: Stage
     use: Stage
-    # It is given all stages, and begins anew when it has reloaded a map.
+    # It is given all stages, and starts again when it has reloaded a map.
     reload: Callable[[Callable[[Request], Awaitable[Verdict]], Request], Awaitable[Verdict]]
 
 
@@ -141,7 +141,7 @@ class Judge:
                 (outdated, "the check for an outdated stack"),
                 # Is it leased already, so that only the cluster manager can object?
                 (under_lease, "the cluster manager"),
-                # Does a kubelet only look whether its node still uses the disk?
+                # Does a kubelet only check whether its node still uses the disk?
                 (pods.probe, "the check for a kubelet's probe"),
                 # Does it put a partition elsewhere than the table on the disk has it?
                 (partitions.judge, "the partitions of {}"),

@@ -135,7 +135,7 @@ _RULES: dict[str, _PurposeRule] = {
     "mdadm": _mdadm,
     "zpool": _zpool,
     **dict.fromkeys(("cryptsetup", "integritysetup", "systemd-cryptsetup", "systemd-integritysetup"), _cryptsetup),
-    # These only look. Most of them open the disk for writing all the same.
+    # These only inspect. Most of them open the disk for writing all the same.
     **dict.fromkeys(("partprobe", "smartctl", "smartd", "e2freefrag", "xfs_logprint"), _always(Purpose.INSPECT)),
     "tune2fs": lambda argv: Purpose.INSPECT if _CommandLine.parse(argv).options == {"-l"} else None,
     "e2label": lambda argv: Purpose.INSPECT if len(argv) == 2 else None,

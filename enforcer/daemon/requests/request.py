@@ -34,7 +34,7 @@ from enforcer.storage.dmtable import DmTable
 from enforcer.util.clock import boot_ns
 from enforcer.util.escape import from_bytes
 
-_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
+_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc gives a task's start time in this unit
 _SLOW_NS = 1_000_000_000  # the record of a quicker request names no step
 _COPIED_FLAGS = sum(abi.AskFlag) - abi.AskFlag.DENIED
 # A reader's permit is none for a writer, and one under a lease is none when that has gone.
@@ -132,7 +132,8 @@ class ResolvedDevices:
     table: DmTable | None = None  # that is to be loaded
     paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
     no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
-    named_table: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
+    # ``table`` with name, uuid and number of its map, if the kernel has reported them.
+    named_table: DmTable | None = None
     reload: TableReload | None = None  # the table concerns an unguarded device
     retired: frozenset[DevNum] = frozenset()  # of its set, those that have left the btrfs
 
@@ -155,7 +156,7 @@ class Request:
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
     workload: Workload | None = field(default=None, init=False)  # its pods and their claim
     arguments: tuple[str, ...] = field(default=(), init=False, repr=False)  # its caller's, if they were read for that
-    claim_late: bool = field(default=False, init=False)  # the API server has not told that in time
+    claim_late: bool = field(default=False, init=False)  # the API server has not answered that in time
     volume: VolumeLoad | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
     lease_reason: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
@@ -283,7 +284,7 @@ class Request:
         """Add the longest step so far, if the request is slow.
 
         Most waits end shortly before the deadline, with a refusal of their own. That may blame a step that had no time
-        left. So each refusal after half of the deadline names the step, unless it tells of a holder or of its
+        left. So each refusal after half of the deadline names the step, unless it reports a holder or its
         preparation.
         """
         if self.steps is None:

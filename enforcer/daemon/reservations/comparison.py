@@ -8,8 +8,8 @@ has forgotten its reservations. So the difference is found while both nodes live
 new writer of a roster. A writer whose key has really vanished leaves the roster within a round. One that stays, and
 renews its session, has its key somewhere else. ``joining.py`` does not evict such a node.
 
-A key that was seen is never looked for again in this boot. So a holder whose daemon hangs while the storage forgets is
-not suspected.
+A key that was seen is never searched for again in this boot. So a holder whose daemon hangs while the storage forgets
+is not suspected.
 """
 
 from __future__ import annotations

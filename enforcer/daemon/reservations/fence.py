@@ -126,7 +126,7 @@ class ReservationFence:
         reservations = self._reservations
         roster = await reservations.member(lun).read_roster()
         if not (victims := _victims(roster, node)):
-            return _SEPARATE if self._has_missed(lun, node) else ""  # else it has left, or the last look will tell
+            return _SEPARATE if self._has_missed(lun, node) else ""  # else it has left, or the last check will show it
         if denied := await reservations.check_luns([ResourceId(lun)]):
             return denied.reason
         if problem := reservations.problems.get(lun, "[lost] reservation does not name it on this node"):

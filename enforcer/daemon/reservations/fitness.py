@@ -39,7 +39,7 @@ class _UnreadReason(str):
 def shut_out_by(problem: str, roster: Roster, me: Boot, wanted: Collection[ResourceId]) -> str:
     """Name a node whose reservation would make this node's writes fail, if the storage could not be asked; or "".
 
-    An idle member without a lease could not give its key back. One with a lease only joins, and yields to ours.
+    An idle member without a lease could not remove its key. One with a lease only joins, and yields to ours.
     A holder of what is ``wanted`` is left to the store, so that the caller waits for its release. But the store lets
     the writers of a cluster filesystem in side by side.
     """
@@ -82,7 +82,7 @@ class ReservationFitness:
         """
         ports = member.ports
         if len(names := sorted({r.lun for path in ports.paths() for r in path.resources})) > 1:
-            # giving back the one would end the reservation of the other
+            # releasing the one would end the reservation of the other
             return f"it is leased under {len(names)} names, {' and '.join(names)}"
         report = None
         try:

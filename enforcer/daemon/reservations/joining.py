@@ -26,7 +26,7 @@ from enforcer.model.reservations.roster import Boot, Roster, RosterMember, Roste
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node
 from enforcer.stores.claims import fence_command, may_take_over
 
-MAX_WAITS = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
+MAX_WAITS = 8  # checks of another node's eviction before this one sends an abort too, which spoils the proof of both
 IN_USE = "it was in use here before it was leased"
 WITHOUT = "uses it without a reservation"
 BY_HYPERVISOR = "hidden paths of a hypervisor"  # among a member's initiators: its key may come back after an eviction
@@ -376,7 +376,7 @@ def _adapt_for_lio(step: JoinStep, report: ReservationReport, goal: JoinGoal, du
     keys = frozenset(step.preempt)
     if goal.passed_through:
         return replace(step, plain=keys - (report.keys if len(report.keys) == 1 else {report.holder}))
-    # A boot that was fenced is no member, and may have left a write inside. With members due, _proving resets.
+    # A boot that was fenced is no member, and may have left a write inside. With members due, _record_evictions resets.
     return replace(step, plain=keys, drain=bool(keys) and not due)
 
 

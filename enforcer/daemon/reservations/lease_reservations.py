@@ -48,7 +48,7 @@ from enforcer.util.errors import EnforcerError
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"
 KEYS_HINT = "enforcer who DEVICE shows its keys"
-_LOCK_WAIT_S = 1.0  # for a look of the watch that is under way
+_LOCK_WAIT_S = 1.0  # for a check of the watch that is under way
 _UNNAMED = "[lost] reservation does not name it on this node"
 
 
@@ -86,8 +86,8 @@ class Reservations:
         # LUN -> why it is not reserved, or ""
         self.problems: dict[str, str] = dict.fromkeys(hidden, Unreservable.HIDDEN_PATHS)
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
-        self._transient: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
-        # LUN -> the bystander that the last look met, or ""; it hinders no eviction.
+        self._transient: set[str] = set()  # LUNs whose problem is another node's use without a reservation
+        # LUN -> the bystander that the last check found, or ""; it hinders no eviction.
         self._bystander_uses: dict[str, str] = {}
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[JoinStep]] = {}
@@ -369,7 +369,7 @@ class Reservations:
         )
         if not problem and member.hidden_paths.found:
             self._record_problem(member.lun, Unreservable.HIDDEN_PATHS)
-            return ""  # the join tells whether the LUN can be used
+            return ""  # the join shows whether the LUN can be used
         needed = writer = ""
         use = "" if problem or member.role is RosterRole.WRITER else await self._find_bystander(member)
         self._bystander_uses[member.lun] = use
@@ -493,7 +493,7 @@ class Reservations:
             or member.role not in (None, RosterRole.IDLE)
         ):
             return True
-        # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
+        # The first scan may take minutes, and a use that begins without a reservation never gets one. This boot has
         # not written under a key here, so the kernel's own count of openers is enough.
         older = self._devices.uses.older
         return any(map(older.seen_since, numbers)) or older.any_open(numbers)

@@ -251,7 +251,7 @@ class LunPorts:
         def command(port: ReservationPort) -> bool:
             return commands.unregister(port, keys, kind, spare, persist=persist)
 
-        # Only the same path may begin anew, because it may have the spare key by then.
+        # Only the same path may start again, because it may have the spare key by then.
         paths = sorted((path.dev for path in self.paths()), key=self._is_stalled)
         return await self.send_move(command, paths if all(map(self._is_stalled, paths)) else paths[:1])
 
@@ -281,7 +281,7 @@ class LunPorts:
             if not isinstance(error, OSError) or error.errno == errno.EEXIST:
                 return False
             errors.append(error)
-            # A path whose port is being mapped anew may know no command, and the others do. Or the request goes on
+            # A path whose port is being remapped may know no command, and the others do. Or the request goes on
             # with this answer, or asks again. So a hung path must leave it time.
             if any(each.errno == errno.ENOTSUP or isinstance(each, StorageNotReady) for each in errors):
                 limit.reschedule(asyncio.get_running_loop().time() + _OTHERS_S)

@@ -284,7 +284,7 @@ class MapPaths:
             return ""  # it has vanished; the watch raises the alarm
         if not before.held_by(key):
             return DEPOSED
-        # An older registration may be all that holds the reservation, so no doubt must remove it.
+        # An older registration may be all that holds the reservation, so it must not be removed on an uncertain result.
         older = await ports.rekey(path.dev, key, key)
         if older and (admitted or before.type != ReservationType.WEAR):
             member.registered.add(path.dev)
@@ -300,7 +300,7 @@ class MapPaths:
             if not older:
                 own = member.own_keys(before)
                 await ports.send_by(path.dev, lambda port: port.register(key, persist=persist, replacing=own))
-                member.registrations = 0  # so the next look asks all paths: this one may hide the loss of another
+                member.registrations = 0  # so the next check asks all paths: this one may hide the loss of another
             # If nobody has preempted the key until now, a later preemption removes this registration too.
             after = await ports.send_by(path.dev, lambda port: port.report())
             undo = not await _is_still_writer(member, entry, after)

@@ -36,7 +36,7 @@ from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 T = TypeVar("T")
 MAX_TRIES = 8  # of a loop that only a race makes go round more than three times
-WAIT_S = 0.4  # between two looks at another node's eviction
+WAIT_S = 0.4  # between two checks of another node's eviction
 _LATER_STAGES_S = 13.0  # of a caller's time: the watch of ext4's MMP mark takes 11 s
 NO_ABORT = "it does not know PREEMPT AND ABORT"
 VOLATILE = "it forgets reservations when it loses power; reservation_volatile = true in [lost] accepts that"
@@ -59,8 +59,8 @@ class Membership:
         self.lun, self.ports, self.me, self.in_use = ports.lun, ports, me, in_use
         self._rosters, self._luns = rosters, luns
         self.lock = asyncio.Lock()
-        self.entry: RosterMember | None = None  # this boot's, as the store has told it last
-        self.entry_is_known = False  # whether the store has told this process
+        self.entry: RosterMember | None = None  # this boot's, as the store has reported it last
+        self.entry_is_known = False  # whether the store has reported it to this process
         self.registered: set[DevNum] = set()  # paths that are known to have the entry's key
         self.registrations: int | None = None  # how many the storage listed when these paths were last asked
         self.initiators: tuple[str, ...] = ()

@@ -4,7 +4,7 @@
 That includes those that the new holder has not asked for.
 
 No storage can refuse a write to a pool. So its lease goes only when the holder has no lease of a member left. A holder
-that adds a member writes the pool's lease anew, so the same token proves that none has come meanwhile.
+that adds a member writes the pool's lease again, so the same token proves that none has come meanwhile.
 """
 
 from __future__ import annotations

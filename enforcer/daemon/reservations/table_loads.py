@@ -14,7 +14,7 @@ from enforcer.model.request_clock import remaining_s
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.dmtable import TableLoader
 
-_POLL_S = 0.02  # no event tells of a load that fails
+_POLL_S = 0.02  # no event reports a load that fails
 _FORGET_S = 1.0  # another thread may get the id of one that has ended, and would seem to load while it runs
 _WAIT_S = 8.0  # where no caller waits
 _SPARE_S = 1.0  # of a caller's time, so that its refusal names the cause

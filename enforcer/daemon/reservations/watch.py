@@ -183,7 +183,7 @@ class ReservationWatch:
         unlisted = (
             entry is None and members_listed is not None and all(each.boot != member.me for each in members_listed)
         )
-        # Until the member has read its roster, in_use() takes any doubt for a use. That would raise a false alarm.
+        # Until the member has read its roster, in_use() takes uncertainty for a use. That would raise a false alarm.
         if unlisted and not member.entry_is_known and member.in_use():
             with contextlib.suppress(EnforcerError):
                 await member.change_roster(lambda roster: (roster, None))
@@ -204,7 +204,7 @@ class ReservationWatch:
                 return MemberStatus.SOUND
         unreserved = entry is None and report is not None and not any(map(report.held_by, member.own_keys(report)))
         if unreserved and self._reservations.awaits_scan(member.lun):
-            return None  # a daemon may have ended between a grant and its reservation; the scan tells of any use
+            return None  # a daemon may have ended between a grant and its reservation; the scan finds any use
         remembered = entry or replace(member.new_entry(), key=0)
         try:
             if report is not None:
@@ -224,7 +224,7 @@ class ReservationWatch:
                 self._alarms.pop(lun, None)
                 self._harmless.discard(lun)
         elif status is MemberStatus.DEPOSED and self._reservations.awaits_scan(lun):
-            self._on_evicted(lun)  # the scan will tell whether there are uses to stop
+            self._on_evicted(lun)  # the scan will show whether there are uses to stop
         elif self._alarms.get(lun) is not status or (lun in self._harmless and member.in_use()):
             self._alarms[lun] = status
             if status is MemberStatus.DEPOSED and not member.in_use():

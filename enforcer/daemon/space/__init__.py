@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Room in the daemon's own directories: their reserves, and the findings when it runs out."""
+"""Free space in the daemon's own directories: their reserves, and the findings when it runs out."""

@@ -76,7 +76,7 @@ class DryRun:
         # An older use may be raw, and hosts of guests often refuse only mounts.
         if refusal and (not use.is_guess or await self._refusal(device, use._replace(kind=UseKind.WRITE_OPEN))):
             return refusal
-        # A lease tells only of its first use, which may have been the fsck before a mount.
+        # A lease records only its first use, which may have been the fsck before a mount.
         may_be_mounted = lease.resource in device.resources and (use.is_guess or use.kind is not UseKind.MOUNT)
         if may_be_mounted and await self._refusal(device, _HolderUse(UseKind.MOUNT)):
             for mount in await self._mounts_of(lease):

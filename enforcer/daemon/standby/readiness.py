@@ -25,7 +25,7 @@ from enforcer.model.obstacles import Obstacle
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
-_RECHECK_NS = 30 * SECOND_NS  # until an obstacle is checked again: no event tells that a path is back
+_RECHECK_NS = 30 * SECOND_NS  # until an obstacle is checked again: no event reports that a path is back
 _SOON_NS = 3 * SECOND_NS  # the next round, unless that was hurried
 
 

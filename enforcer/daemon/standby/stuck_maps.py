@@ -34,7 +34,7 @@ class StuckMaps:
         self._node, self._devices, self._stuck, self._are_copies = node, devices, stuck, are_copies
 
     def obstacle(self, stack: PeerStack) -> Obstacle | None:
-        """Name the first such map. The LUN of a lease does not tell, because the volume may have left the map's."""
+        """Name the first such map. The LUN of a lease is no guide, because the volume may have left the map's."""
         for dev, left in self._stuck().items():
             known, volumes = self._devices.known.get(dev), _volumes_of(left.behind)
             for lease in (each for each in stack.leases if volumes.intersection(each.resource.path)):

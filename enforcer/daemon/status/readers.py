@@ -27,7 +27,7 @@ from enforcer.storage.reservations import commands
 from enforcer.storage.usage.scan import Usage
 from enforcer.util.errors import EnforcerError
 
-READ_S = 3.0  # for all disks, each time they are looked at
+READ_S = 3.0  # for all disks, each time they are read
 WATCH_S = 6.5  # a mark that is alive moves within this: ext4 writes its MMP block every 5 s
 POLL_S = 0.5
 THREADS = 1 << 16  # made when they are needed: disks that hang must not use them up
@@ -181,7 +181,7 @@ class LayerReader:
     def _on_read_done(self, dev: DevNum, future: asyncio.Future[DiskMarks]) -> None:
         self._pending.pop(dev, None)
         if not future.cancelled():
-            future.exception()  # whoever waited has been told already
+            future.exception()  # whoever waited has the error already
 
 
 def _readable(results: dict[DevNum, DiskMarks | str]) -> list[tuple[DevNum, DiskMarks]]:

@@ -76,7 +76,7 @@ class LeaseNotes:
             self._append({"lun": lun, "harmless": token})
 
     def retry_write(self) -> None:
-        """Write the file anew after a failure."""
+        """Write the file again after a failure."""
         if not self._is_complete and (self.leases or self._lines):
             self._rewrite()
 

@@ -55,7 +55,7 @@ def _has_later_grant(
 ) -> bool:
     """Return True if a LUN has a later grant that this boot has not got.
 
-    A copy of this machine has its name, so only the token tells whose grant it is. A damaged record has no node.
+    A copy of this machine has its name, so only the token shows whose grant it is. A damaged record has no node.
     """
     node, token = grants.get(lun, ("", 0))
     is_own = any((lease.resource.lun, lease.token) == (lun, token) for lease in own)

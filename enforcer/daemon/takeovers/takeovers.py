@@ -239,7 +239,7 @@ class TakeoverWatch:
 
     def _forget_ended(self) -> None:
         if self._devices.uses.first_scan_pending or not (self._state.adopted or self._state.error):
-            return  # the first round has not looked for older uses yet
+            return  # the first round has not scanned for older uses yet
         for resource in sorted(self._unconfirmed):
             note = self._notes.leases[resource]
             is_idle = (

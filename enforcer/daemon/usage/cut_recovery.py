@@ -168,7 +168,7 @@ class CutRecovery:
         if disk is None or not self._is_offline(name):
             return
         devices_above = self._devices_on(r.lun for r in disk.resources)
-        # A disk may take its time to be looked at.
+        # A disk may take long to check.
         if devices_above and await self._are_unused(devices_above) and self._has_live_session():
             await asyncio.to_thread(self._set_running, name)
             self._notice("cut-over", f"{name} is set running again: nothing uses it here", {"disks": [name]})

@@ -150,7 +150,7 @@ class GoneDisks:
     def _whole_use(self, device: Device, leased: Iterable[ResourceId]) -> list[Device]:
         """List the device, all that is in use under these leases, and all that stands on one of them.
 
-        The leases need not tell all members of a btrfs, so the kernel is asked for those. Raises Unreadable.
+        The leases need not name all members of a btrfs, so the kernel is asked for those. Raises Unreadable.
         """
         counted = (dev for resource in leased for dev in self._devices.entries.devices_keeping(resource))
         used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
@@ -258,7 +258,7 @@ class GoneDisks:
 
         It has gone before this daemon began, or its use is older than the counts. Nobody can tell its LUN.
         """
-        if snapshot is not self._snapshot:  # one look serves all leases
+        if snapshot is not self._snapshot:  # one scan serves all leases
             self._snapshot = snapshot
             unknown = filter(self._is_unknown, self._uses.counted_devices())
             self._orphans = [*filter(self._is_unknown, snapshot), *filter(self._uses.is_busy, unknown)]

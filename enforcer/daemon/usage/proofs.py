@@ -18,7 +18,7 @@ class InUse:
     """This node used the disk at this time of the boot clock, or later. None: no use was seen."""
 
     at_ns: int | None
-    has_lock: bool = False  # the caller has the LUN's turn, so no request is checking the lease
+    has_lock: bool = False  # the caller holds the LUN's lock, so no request is checking the lease
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ class UsageScanResult(NamedTuple):
 
     found: Mapping[DevNum, Usage]  # on the whole node
     used: set[DevNum]  # perhaps by counted files
-    unsettled: bool  # another scan may tell more
+    unsettled: bool  # another scan may show more
 
 
 class UsageScanner:

@@ -31,7 +31,7 @@ class HoldFeature(Feature):
     write_note: Callable[[], Awaitable[None]]
     add_listener: Callable[
         [Callable[[HoldSnapshot], Awaitable[None]]], None
-    ]  # adds a listener; Feature has on_look for the store
+    ]  # adds a listener; Feature has on_store_read for the store
 
 
 def wire(base: Base, core: Core, resources: Callable[[], Sequence[ManagedResource] | None]) -> HoldFeature:

@@ -59,7 +59,7 @@ def wire(
         of_lines = line_stacks.entries(snapshot.stacks)
         await tracker.on_snapshot(await asyncio.to_thread(_stacks_of, snapshot))
 
-    # A gate that only records would let every start pass, and its looks show no held stack.
+    # A gate that only records would let every start pass, and its scans show no held stack.
     starts = {} if base.start.audit_only else {"home-stack": verdicts.answer}
     if starts:
         add_hold_listener(on_snapshot)

@@ -46,6 +46,6 @@ def wire(base: Base, core: Core) -> MountsFeature:
         reading={"cluster-mounts": cluster.answer},
         on_kernel_event=(own.on_kernel_event, notes.on_kernel_event),
         on_verdict=(own.on_verdict, notes.on_verdict),
-        on_start=(own.start,),  # so a subscriber is told of all mounts
+        on_start=(own.start,),  # so a subscriber is notified of all mounts
         loops=(cluster.run, notes.run),
     )

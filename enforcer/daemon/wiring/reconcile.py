@@ -44,7 +44,8 @@ from enforcer.stores.interface import TakesNearbySnapshots
 class RoundsFeature(Feature):
     conflicts: ConflictTracker
     read_new_disks: Callable[[], Awaitable[None]]
-    reconciler_for: Callable[[Feature], Reconciler]  # takes all features together, because they hear of each round
+    # Takes all features together, because they are notified of each round.
+    reconciler_for: Callable[[Feature], Reconciler]
 
 
 def wire(

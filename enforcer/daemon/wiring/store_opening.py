@@ -33,7 +33,7 @@ async def open_store(store: LeaseStore, state: StoreHealth, state_dir: Path, tas
 
 
 async def _open_later(store: LeaseStore, state_dir: Path, tasks: DaemonTasks) -> None:
-    while await asyncio.to_thread(disk_space.probe_space, state_dir):  # noqa: ASYNC110, no event tells of room
+    while await asyncio.to_thread(disk_space.probe_space, state_dir):  # noqa: ASYNC110, no event reports free space
         await asyncio.sleep(disk_space.RETRY_S)
     try:
         await store.open()

@@ -26,7 +26,7 @@ from enforcer.policy.prepare import must_see_mounts
 
 _NOTHING = ResourceSet()
 _LOCAL = int(GuardFlag.LOCAL)
-# Not SAS: an array can put another LUN behind a disk, and only a look at it tells.
+# Not SAS: an array can put another LUN behind a disk, and only a read of the disk shows that.
 _LOCAL_TRANSPORTS = frozenset({"local"})
 
 
@@ -42,7 +42,7 @@ class GuardTable:
         self.metadata: set[ResourceId] = set()  # of ``leases``, the metadata of groups
         self.local: dict[DevNum, Device] = {}  # whose entries have the flag LOCAL
         self.reloading: set[DevNum] = set()  # maps whose content may change with no write, so they are not local
-        self.on_local: Callable[[DevNum], None] = lambda _: None  # hears of each change in ``local``
+        self.on_local: Callable[[DevNum], None] = lambda _: None  # is notified of each change in ``local``
         self._others: dict[str, ResourceSet] = {}  # LUN -> what other nodes hold of it
         self.ask_on_write = False  # the cluster manager judges each open for writing, also under a lease
         self._double_uses: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
@@ -163,8 +163,8 @@ class GuardTable:
         elif (not for_lvm and self.double_use_reason(known.device)) or (
             self._outdated and self._outdated.layer_under(known.device)
         ):
-            entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
-            entry.token = max(lease.token for lease in leases)  # tells the keeper that a use may go on under a lease
+            entry.state = GuardState.FREE  # so that whoever comes asks, and learns of it
+            entry.token = max(lease.token for lease in leases)  # shows the keeper that a use may go on under a lease
         else:
             entry.state = GuardState.LIVE
             entry.token = max(lease.token for lease in leases)

@@ -3,9 +3,9 @@
 
 The kernel's own opens cannot ask, so the map and all that stands on it keep their entries in the guard's table. They
 lose them only for a table that leads to a guarded disk, and only while its caller loads it. From then on sysfs shows
-the disks of both tables, so a look tells the truth.
+the disks of both tables, so a scan is accurate.
 
-No event tells of a load that fails, or of a table that is cleared. So device-mapper is polled while a table waits.
+No event reports a load that fails, or a table that is cleared. So device-mapper is polled while a table waits.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class OtherNodes:
 
     def seen_by(self, device: Device) -> frozenset[str]:
         """The other nodes that see any LUN of the device."""
-        if self._seen_by is None:  # never told: any LUN that has a name of its own may be somebody else's too
+        if self._seen_by is None:  # not known yet: any LUN that has a name of its own may be somebody else's too
             return frozenset({"?"} if any(not is_node_only(r.lun) for r in device.resources) else ())
         seen = [self._seen_by.get(r.lun, ()) for r in device.resources]
         older = self.names.older_users(device)

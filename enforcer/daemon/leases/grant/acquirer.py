@@ -46,7 +46,7 @@ from enforcer.util.replace import replace
 _Outcome = TypeVar("_Outcome", Denied, Denied | None, Granted | Denied)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 MAX_POOLS = 8  # among the facts of one lease, of which a store keeps 16
-_REACQUIRE_S = 5.0  # of a caller's time, to give a lease back and take it again
+_REACQUIRE_S = 5.0  # of a caller's time, to release a lease and take it again
 _STOPPED = Denied(
     LeaseStatus.UNKNOWN,
     "its lease was taken over, so its uses here are stopped",
@@ -193,7 +193,7 @@ class LeaseAcquirer:
         if denied := await self._check_reservations(asked, need):
             return denied
         async with contextlib.AsyncExitStack() as pool_lock:
-            # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
+            # All members of a pool need its lock, so it is held for the store alone, and always after that of disks.
             await pool_lock.enter_async_context(self._locks.lock(need.resources - disks))
             with self._binding:
                 outcome = await self._ask_and_evict(waiter, others, asked_ns, end_ns)
@@ -210,7 +210,7 @@ class LeaseAcquirer:
         return self._add_reader_hint(need, denied)
 
     def _add_reader_hint(self, need: LeaseNeed, outcome: _Outcome) -> _Outcome:
-        """Tell a reader that was to become a writer what its refusal may have left."""
+        """Add to the refusal of a reader that was to become a writer that its lease may stay exclusive."""
         if need.terms.reader_token and isinstance(outcome, Denied) and not outcome.blocking:
             return replace(outcome, reason=f"{outcome.reason}; its lease may stay exclusive until you umount it here")
         return outcome
@@ -448,7 +448,8 @@ class LeaseAcquirer:
         terms = need.terms
         actions = set[LeaseAction]()
         late = self._check_local_uses(need)
-        if terms.reader_token and outcome.fresh:  # the store had lost the reader's lease, and this node had not heard
+        # The store had lost the reader's lease, and this node did not know.
+        if terms.reader_token and outcome.fresh:
             self._readers.mark_outdated(need.device.dev)
             late = Denied(LeaseStatus.UNKNOWN, STALE_READER, remedy=UMOUNT_FIRST)
         self._mark_checker.clean_releases.on_grant(outcome)

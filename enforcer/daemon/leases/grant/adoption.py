@@ -69,7 +69,5 @@ def is_disk(resource: ResourceId) -> bool:
     """Return True for the resource of a disk, or of a pool, which goes with its disks.
 
     Names belong to ``daemon/named_leases/``, wishes to ``daemon/leases/wishes.py``.
-
-    A pool goes with its disks.
     """
     return is_pool(resource.lun) or (not is_name(resource.lun) and resource.lun != WISHES)

@@ -167,7 +167,7 @@ class DiskChecks:
         ]
         luns, answers = {r.lun for r in stale}, list[Any]()
         request_clock.step(("the marks of {}", need.device.dev))
-        for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
+        for number, lun in enumerate(luns, 1):  # the marks are read when nothing is cached any more
             more = asked if number == len(luns) else ()
             ours = UnbrokenLeases(self._held)
             error, answers = await self._invalidator.invalidate(lun, granted, ours, more, mark_read.starts, layers)

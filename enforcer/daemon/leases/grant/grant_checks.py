@@ -16,7 +16,7 @@ from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import Device, Mode, ResourceId
 from enforcer.model.lease import Denied, HeldLease
 
-#: Hears which leases were in the way of a device, before another try can be made.
+#: Receives the leases that blocked a device, before another try can be made.
 RefusalListener = Callable[[Device, Collection[HeldLease]], Awaitable[None]]
 
 

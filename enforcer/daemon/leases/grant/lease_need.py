@@ -23,8 +23,8 @@ class LeaseNeed:
     others: tuple[DevNum, ...] = ()  # further devices that the same use opens
     pools: frozenset[Pool] = frozenset()  # whose leases it needs too
     only_adds_pools: bool = False  # nobody asks: the device is leased and in use, and only its pools are new
-    takes_over: bool = True  # False: its caller only looks, so a holder that is gone keeps its lease
-    new: tuple[ResourceId, ...] = ()  # see GrantChecks.new_in
+    takes_over: bool = True  # False: its caller only inspects, so a holder that is gone keeps its lease
+    new: tuple[ResourceId, ...] = ()  # see GrantChecks.new_resources
 
     @property
     def resources(self) -> frozenset[ResourceId]:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Refuses a new lease on a disk that another node uses without one. Nothing here permits a use.
 
-The last round tells of such uses, so an ordinary grant asks the store nothing more. A refusal always goes by a new
+The last round reports such uses, so an ordinary grant asks the store nothing more. A refusal always goes by a new
 read. So does a grant if that round is old, or if this node had not listed the LUN by then: only a node that sees the
 LUN listed is sure to keep its lease while it uses the disk (``LocalLeases``).
 
@@ -84,7 +84,7 @@ class PeerUses:
         self._records: Sequence[NodeRecord] = ()
         self._parsed: dict[int, frozenset[UnleasedUse]] = {}  # by the id of the entries in ``_records``
         self._by_lun: dict[str, list[_PeerUse]] = {}
-        self._listed = frozenset[str]()  # by this node, in the same look
+        self._listed = frozenset[str]()  # by this node, in the same read
         self._moved: dict[str, str] = {}  # LUN -> a node that has moved
         self._too_old: dict[int, str] = {}  # their versions, by the id of the entries in ``_records``
         self._asked_ns = -math.inf

@@ -58,9 +58,9 @@ class IdleLuns:
             try:
                 await self._ensure_checks_pass(disk, granted=True)
                 self._mark_checker.on_grant(disk.resources, self._ledger.others.on_lun)
-                # This grant hides the one before from the next look at the store.
+                # This grant hides the one before from the next read of the store.
                 self._invalidator.invalidate_for_readers(luns)
-                # The caller reads the reservation itself. Other marks tell of users that ask no store, such as sanlock.
+                # The caller reads the reservation itself. Other marks reveal users that ask no store, such as sanlock.
                 mark_read = self._mark_checker.plan_scan(disk.resources)
                 denied = await self._mark_checker.check(disk.resources, mark_read, (), joined=True)
                 if denied := await self._mark_checker.clean_releases.confirm(outcome.leases) or denied:

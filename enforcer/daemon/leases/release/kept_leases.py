@@ -33,7 +33,7 @@ from enforcer.util.escape import for_terminal
 log = logging.getLogger(__name__)
 _EVERY_S = 3.0
 _SOON_S = 0.1  # a caller attaches its mount after the kernel's event
-_REST_S = 0.5  # between two looks, in a burst of mounts
+_REST_S = 0.5  # between two checks, in a burst of mounts
 _UMOUNT_NS = 2_000_000_000  # most leases have gone by then, so nobody is searched for
 _RESCAN_NS = 60_000_000_000  # between two searches, unless the process that was found ends
 _REST_FACTOR = 10  # times the duration of a search, if that is longer

@@ -38,7 +38,7 @@ from enforcer.util.errors import EnforcerError
 log = logging.getLogger(__name__)
 _LEAVING = "leaving"  # begins the name of a note, and of each fact that lists leases
 _CHECK_S = 0.2
-_CHECK_ONE_S = 0.001  # so a thousand leases are looked at once a second
+_CHECK_ONE_S = 0.001  # so a thousand leases are checked once a second
 _POLL_S = 0.5  # with _LOOK_S, this must fit into the moment that a caller gives the holder
 _POLL_ONE_S = 0.005  # so more than a hundred older uses cost no more CPU
 _MAX_WATCH_NS = 15_000_000_000  # a lease that outlives its use for longer is stuck, or mdadm is still at work
@@ -163,7 +163,7 @@ class ReleaseNotices:
                 ended.entry or ended.listed < _MAX_PROMPT_LISTINGS or quiet_ns > _QUIET_NS
             ):
                 if not ended.listed:
-                    held.scanned_ns = 0  # the pause between looks for an older use would outlast a mount of btrfs
+                    held.scanned_ns = 0  # the pause between scans for an older use would outlast a mount of btrfs
                 ended.listed += not ended.entry
                 ended.entry = f"{_lease_tag(held.lease)}.{ended.listed % 256:02x}"
                 found[ended.entry] = resource

@@ -41,15 +41,15 @@ from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost
 
 log = logging.getLogger(__name__)
-LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
-RESCAN_USES_NS = 5_000_000_000  # how often uses that the kernel did not count are looked for
-CHECK_ALL_S = 1.0  # how often everything is looked at that is held
+LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are investigated
+RESCAN_USES_NS = 5_000_000_000  # how often to scan for uses that the kernel did not count
+CHECK_ALL_S = 1.0  # how often everything that is held is checked
 REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
 _MAX_PAUSE_S = 8.0  # after a failure; another node may wait for the lease
 _LEAVING_S = 2.0  # so long a release keeps its place while it ends a reservation, which also asks the store
 _STORE_LATE_S = 3.0  # then a release makes way for a caller who wants its LUN
 _STORE_S = 15.0  # a call that got lost must not keep the lease for long after the store is back
-_REST_FACTOR = 3  # times the duration of a look that has found a use, until the next look
+_REST_FACTOR = 3  # times the duration of a scan that has found a use, until the next scan
 _MAX_REST_S = 60.0
 _WORK = "the release of a lease of the same disk"
 _NOT_RELEASED = "the lease store has not released it"
@@ -93,7 +93,7 @@ class LeaseReleaser:
     async def run(self) -> None:
         """Release the leases that are no longer used, until cancelled."""
         clock = asyncio.get_running_loop().time
-        all_at = clock()  # an event may be lost, so everything is looked at again and again
+        all_at = clock()  # an event may be lost, so everything is checked again and again
         while True:
             await wait_until(all_at, self._wake)
             self._wake.clear()
@@ -166,7 +166,7 @@ class LeaseReleaser:
         """Release one lease in the background, if nothing uses it. Raises nothing."""
         try:
             self._clear_mapped(resource)
-            # It polls, because no event tells when the program that has closed the device ends.
+            # It polls, because no event reports when the program that has closed the device ends.
             while self._may_be_opened_again(resource):
                 crowd = 1 if self._is_awaited(resource) else max(1, len(self._release_tasks) // MAX_CONCURRENT)
                 await asyncio.sleep(min(crowd * REOPENED_POLL_S, CHECK_ALL_S))
@@ -378,7 +378,7 @@ class LeaseReleaser:
         needs_lun_lock = is_volume(resource) and self._ledger.reservations.is_enabled
         async with self._ledger.locks.lock_luns([resource] if needs_lun_lock else [], _WORK):
             beside = (self._held[r] for r in self._held.on_luns(resource.lun) if r != resource)
-            others = (each.lease for each in beside if not each.release_sent)  # its next use would join anew
+            others = (each.lease for each in beside if not each.release_sent)  # its next use would join again
             await self._ledger.reservations.leave(held.lease, others)
 
     async def _await_store(self, held: OwnLease, slot: ReleaseSlot | None, call: Awaitable[None]) -> None:
@@ -472,7 +472,7 @@ class LeaseReleaser:
             _record_kept(held, _NOT_RULED_OUT)
         elif held.uncounted or (held.kept and held.kept.cause is KeptCause.PROCESSES):
             held.kept = None
-        if held.uncounted:  # such a use may last for months, and slow looks would follow each other all that time
+        if held.uncounted:  # such a use may last for months, and slow scans would follow each other all that time
             self._not_before_s[resource] = loop.time() + min(_REST_FACTOR * (loop.time() - began_s), _MAX_REST_S)
 
 

@@ -19,7 +19,7 @@ from enforcer.model.disks.pools import is_pool, pools_in
 from enforcer.model.disks.resource import ResourceId
 
 log = logging.getLogger(__name__)
-TIMEOUT_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grants 30 s
+TIMEOUT_S = 9.0  # the scan for uses that nobody counted runs every 5 s; the unit grants 30 s
 _EXTENSION_S = 4.0  # after that, for as long as a lease goes within this time
 _MAX_S = 18.0  # a trial and the threads may take 9 s more
 POLL_S = 0.1

@@ -38,7 +38,7 @@ class DiskUncertainty:
     is_silent: bool = False  # that node
     fence_remedy: str = ""  # if a fencing of that node is enough
     is_unread: bool = False
-    has_name: bool = False  # and only lacks a recent look at the store
+    has_name: bool = False  # and only lacks a recent read of the store
 
 
 class DiskComparisons(Protocol):
@@ -95,7 +95,7 @@ class ComparedDiskStage:
     async def recheck_refusal(self, request: Request, refusal: Verdict) -> Verdict | None:
         """Compare again after a refusal for another node's lease, because its use may have told two copies apart.
 
-        Returns None if a disk has lost its name, by that or during the grant, so that the request must be judged anew.
+        Returns None if a disk has lost its name, by that or during the grant, so that the request must be judged again.
         """
         comparisons, found = self._comparisons, request.resolved
         if comparisons is None or found.device is None:

@@ -82,6 +82,6 @@ class LeaseModeStage:
         """Return the options of the mount, or None if they are unknown."""
         entry = request.entry
         if entry.op is abi.Op.SB_ALLOC and entry.syscall_nr == NR_MOUNT:
-            return None  # not the mount that sb_mount has asked for, so nobody has told its options
+            return None  # not the mount that sb_mount has asked for, so nobody has reported its options
         options = read_options(entry, self._tables)
         return dict(parse_options(options)) if options is not None else None

@@ -35,7 +35,7 @@ from enforcer.util.replace import replace
 STALE_S = 2.0  # if the store takes longer than this, the cluster manager is asked again
 ANSWER_S = 0.5  # of the caller's time is kept for the answer
 MIN_S = 0.1  # the store always gets this long
-_PUBLISHED_S = 2 * ROUND_S  # another node tells within this time that a use without a lease has ended
+_PUBLISHED_S = 2 * ROUND_S  # another node publishes within this time that a use without a lease has ended
 _WRITERS = ("the answers of the other nodes that write", None)
 
 GrantPool = Callable[[Request, Device, Callable[[], Awaitable[Granted | Denied]]], Awaitable[Granted | Denied]]
@@ -54,7 +54,7 @@ class LeaseStage:
         fencer: Fencer | None,
         grant_pool: GrantPool,
     ) -> None:
-        """``fencer``: to switch off a node that is in the way, if the settings name fence agents.
+        """``fencer`` switches off a blocking node, if the settings name fence agents.
 
         ``grant_pool(request, device, acquire)`` calls ``acquire``, unless another node has a member of the pool.
         """
@@ -91,7 +91,7 @@ class LeaseStage:
         while self._devices.other_nodes.names.is_unclear(device) and not self._devices.other_nodes.alone:
             if boot_ns() >= end_ns:
                 return f"the lease store has not reported yet whether older nodes use {device.name}", "enforcer status"
-            await asyncio.sleep(MIN_S)  # no event tells
+            await asyncio.sleep(MIN_S)  # no event reports it
         return self._devices.other_nodes.names.objection(device)
 
     async def acquire(self, request: Request) -> Verdict | RetryableRefusal:

@@ -26,10 +26,11 @@ from enforcer.util.clock import boot_ns
 InheritClaim = Callable[[str], Awaitable[None]]
 _POLL_S = 0.02
 _ROUND_GAP_NS = SECOND_NS // 2  # between two rounds that one caller asks for
-_RETRY_NS = int(ROUND_S * SECOND_NS)  # the last round's trouble may be over, as when the network has just come up
+_RETRY_NS = int(ROUND_S * SECOND_NS)  # the last round's problem may be over, as when the network has just come up
 _ANSWER_NS = SECOND_NS  # of the caller's time is kept for the lease
-_WITHDRAWAL_NS = int(4 * ROUND_S * SECOND_NS)  # a node that runs sees ours, guards the disk, leases its uses, and tells
-_FENCE_CHECKS = 2  # a round that is under way may have looked at the store too early
+# A node that runs sees ours, guards the disk, leases its uses, and publishes that.
+_WITHDRAWAL_NS = int(4 * ROUND_S * SECOND_NS)
+_FENCE_CHECKS = 2  # a round that is under way may have read the store too early
 _REMEDY = (
     "try again when the lease store answers; "
     'if no other node sees the disk, a rule with mode = "off" and all requests in "on" opens it'

@@ -25,7 +25,7 @@ class PathStage:
         paths = (found.device, *found.others)
         if any(self._reservations.may_have_key(r.lun) for r in found.device.resources):
             request.unfinished = True  # at the deadline, the kernel must not let the table pass
-            with own_timeouts():  # multipathd waits for this, and looks after no other path meanwhile
+            with own_timeouts():  # multipathd waits for this, and handles no other path meanwhile
                 reason = await self._reservations.admit_paths(table.dev, paths)
             if reason:
                 generation = self._policy.now.generation

@@ -39,7 +39,7 @@ from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import from_bytes
 from enforcer.util.replace import replace
 
-#: Longer than requests wait, as a rule: a path may be slow to fail. btrfs looks at every disk, and several btrfs may be
+#: Longer than requests wait, as a rule: a path may be slow to fail. btrfs scans every disk, and several btrfs may be
 #: mounted at once.
 SUPERBLOCKS = WaitPolicy(60.0, max_threads=4, step="the superblock of {}")
 
@@ -49,7 +49,7 @@ PATHS = WaitPolicy(2.0, max_threads=4)
 TABLES = WaitPolicy(8.0, max_threads=4)  # they name paths, too
 
 LAST_STAGES_S = 3.0  # of the caller's time is kept for the stages that follow
-_RETRY_S = 0.25  # between two looks at a device that is slow to tell what it is
+_RETRY_S = 0.25  # between two scans of a device that is slow to identify itself
 _LowerDevices = list[tuple[bytes, DevNum | None]]  # the path by which a table names a device, if any, and its number
 
 
@@ -99,7 +99,7 @@ class DeviceResolver:
                 return GO_ON
             left_s = (request.deadline_ns - boot_ns()) / 1e9 - LAST_STAGES_S
             waited, timed_out = True, not await self._paths.wait(device.dev, left_s)
-        if waited or request.resolved.problem:  # the path may have come between the two looks
+        if waited or request.resolved.problem:  # the path may have come between the two checks
             request.reset_resolved()
             await self.resolve(request)
         return GO_ON
@@ -119,7 +119,7 @@ class DeviceResolver:
         async with self._sysfs_lock.lock(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.scanner.scan_for_use([dev])
         while device.late and request_clock.remaining_s() > _RETRY_S:
-            await asyncio.sleep(_RETRY_S)  # no event tells, and no thread of this request waits
+            await asyncio.sleep(_RETRY_S)  # no event reports it, and no thread of this request waits
             (device,) = await self._devices.scanner.scan_for_use([dev])
         resolved = replace(resolved, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem or device.error_table:
@@ -178,7 +178,7 @@ class DeviceResolver:
             read = partial(self._read_table, entry)
             table, named, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, read)
         except (TimeoutError, dmtable.HiddenTable):
-            raise  # the daemon is late or may not look, and that is no reason to refuse a local volume
+            raise  # the daemon is late or may not read the table, and that is no reason to refuse a local volume
         except (dmtable.DmTableError, OSError) as error:
             return replace(resolved, problem=f"the device-mapper table could not be read: {error}")
         resolved = replace(resolved, reload=await self.reloads.describe_reload(mapped))

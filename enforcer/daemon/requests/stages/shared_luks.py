@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The stage that lets several nodes unlock one LUKS disk, for a cluster filesystem on it.
 
-Nothing tells what a locked disk holds, and all nodes unlock it before the first mounts. So on a node that runs DLM, the
+Nothing shows what a locked disk holds, and all nodes unlock it before the first mounts. So on a node that runs DLM, the
 mapping is a carrier: it writes nothing by itself, and each use of it is judged by its own number.
 
 Before the table, cryptsetup opens the disk exclusively, to see whether it is free and writable, and closes it again
