@@ -109,7 +109,7 @@ def _start(options: Namespace, starting: StartProgress) -> int:
         from enforcer.daemon.config.policies import load_first_policy
         from enforcer.kernel import prerequisites
         from enforcer.linux.processes import priority
-    load_first_policy(loaded_settings, given=bool(options.policy))  # its errors are reported on any machine
+    load_first_policy(loaded_settings, given=bool(options.policy))  # reports its errors on any machine
     prerequisites.require()
     priority.raise_priority("enforcerd")
     with quiet_interrupt():

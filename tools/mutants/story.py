@@ -213,7 +213,7 @@ DEAD_MUTANTS = (
         "bad-policy-opens-the-gate",
         "A daemon that does not start for a mistake in the policy leaves the gate shut.",
         "enforcer/daemon/main.py",
-        "    load_first_policy(loaded_settings, given=bool(options.policy))  # its errors are reported on any machine\n",
+        "    load_first_policy(loaded_settings, given=bool(options.policy))  # reports its errors on any machine\n",
         "    try:\n"
         "        load_first_policy(loaded_settings, given=bool(options.policy))\n"
         "    except EnforcerError:\n"

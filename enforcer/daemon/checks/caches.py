@@ -89,7 +89,7 @@ class CacheInvalidator:
         seen = {
             each.about: table for each, table in zip(tables, answers[len(drops) + len(extra_reads) :], strict=False)
         }
-        moved = self._partitions.has_changed(seen)  # then the kernel has looked for the answers in the wrong place
+        moved = self._partitions.has_changed(seen)  # then the kernel has read the answers from the wrong place
         problem = await self._partitions.verify(lun, wanted, seen) if DeviceLayers.DISKS in layers else ""
         return problem, [] if moved else answers[len(drops) : len(drops) + len(extra_reads)]
 

@@ -50,7 +50,7 @@ class ConflictTracker:
         *,
         in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]],
     ) -> None:
-        """``in_handovers()``: the hand-overs in which this node has found that both nodes write.
+        """``in_handovers()`` returns the hand-overs in which this node has found that both nodes write.
 
         ``notice(kind, sentence, facts)`` writes to the audit log.
         """

@@ -44,11 +44,11 @@ from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, Lea
 log = logging.getLogger(__name__)
 STORE_TIMEOUT_S = 5.0  # for one answer of the store
 POLL_S, MAX_POLL_S = 0.5, 3.0  # how often a lease is asked for that somebody else has: less and less often
-RETRY_S = 1.0  # the first pause before giving back is tried again
+RETRY_S = 1.0  # the first pause before a release is tried again
 _MAX_PAUSE_S = 8.0
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
 KILLED_S = 2.0  # after SIGKILL; what takes longer waits for a disk
-CHECK_S = 0.5  # how often to look whether the revoker has ended a command
+CHECK_S = 0.5  # how often to check whether the revoker has ended a command
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,10 +70,10 @@ class NamedLeaseRequest:
 class _NamedLeaseEntry:
     named: NamedLeaseEntry
     owner: OwnerProcess | None = None
-    release_task: asyncio.Task[None] | None = None  # the lease is being given back
+    release_task: asyncio.Task[None] | None = None  # the lease is being released
     uncertain: bool = False  # the store was asked, and its answer is not known
     lost: bool = False
-    release_error: str = ""  # why it is not given back yet
+    release_error: str = ""  # why it is not released yet
 
 
 class NamedLeases:
@@ -217,7 +217,7 @@ class NamedLeases:
     def _joining(self) -> str:
         return self._store.join_wait_reason if isinstance(self._store, WaitsToJoin) else ""
 
-    # -- giving back -----------------------------------------------------------------------------------------------
+    # -- releasing -------------------------------------------------------------------------------------------------
 
     async def release(self, name: str, token: int | None = None, *, within_s: float) -> bool:
         """Stop the command and release the lease. Return True if the lease was lost before.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The stages that keep a map from its disks: one that the revoker has cut, and one whose disks were deleted.
 
-A lease does not help here. The map's users have been told that writes failed, or have missed what another node wrote.
+A lease does not help here. The map's users have seen writes fail, or have missed what another node wrote.
 """
 
 from __future__ import annotations
