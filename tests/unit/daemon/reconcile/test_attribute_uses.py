@@ -38,7 +38,7 @@ def published(node, tmp_path, mounted):
     turn.start()
     node.devices.other_nodes.alone = True
     turn.guard(ALL)
-    more = {"root": node.sysfs, "run_dir": tmp_path, "store_device": "", "max_bytes": 9999}
+    more = {"root": node.sysfs, "run_dir": tmp_path, "store_device": "", "most_bytes": 9999}
     uses = OwnUses(
         node.devices, node.leases, uncovered=set, deposed=lambda _: False, is_shut_down=lambda _: False, **more
     )
