@@ -55,7 +55,7 @@ class Site:
         monkeypatch.setattr(mounts, "device_at", lambda _, path: [PATHS[path]] if path in PATHS else [])
         monkeypatch.setattr(judge, "read_command", lambda *_: (b"tank", self.config))
         for module in (watch, judge):  # a thread may have another name than its process
-            monkeypatch.setattr(module, "running", lambda _: "leader" if self.tool_runs else None)
+            monkeypatch.setattr(module, "process_name", lambda _: "leader" if self.tool_runs else None)
         monkeypatch.setattr(watch, "boot_ns", self.node.now)
         self.start()
 

@@ -75,9 +75,9 @@ def test_a_table_that_could_not_be_read_is_read_again(vg, monkeypatch):
 
 def test_a_use_of_a_map_that_is_known_as_old_raises_the_alarm(vg, caplog):
     vg.written["x"] = 300, 10
-    assert old(vg) and old(vg) and "has lost it" not in caplog.read_text
+    assert old(vg) and old(vg) and "has lost it" not in caplog.text
     vg.node.count(X, uses=1)
-    assert old(vg) and "vg/x is in use here, and its group has lost it" in caplog.read_text
+    assert old(vg) and "vg/x is in use here, and its group has lost it" in caplog.text
 
 
 @pytest.mark.parametrize("change", ["shrinks", "is unsettled"])

@@ -36,7 +36,7 @@ class WithTpm(Side):
         monkeypatch.setattr(helpers, "guest_of", self._guest_of)
         monkeypatch.setattr(helper_volumes, "_KEEP_S", 0.001)
         for module in helper_volumes, volume_uses:
-            monkeypatch.setattr(module, "running", self.names.get)
+            monkeypatch.setattr(module, "process_name", self.names.get)
 
     def _process(self, pid):
         line = f"-id 1 -chardev socket,id=c,path=/run/tpm -tpmdev emulator,id=t,chardev=c {self.options}"

@@ -111,7 +111,11 @@ def test_a_refusal_names_the_volume_and_the_remedy_and_is_reported_once(lvm):
     assert line.startswith("enforcer: vg/x is in use") and "sdb" not in line
     assert "because vgremove -S needs all volumes of vg; name the volumes instead, as in lvremove vg/NAME" in line
     again = lvm.opens("vgremove -S vg_name=vg", AskFlag.REFUSED_BEFORE)
-    assert refuses(again) and (first.told, again.told, again.reason) == (False, True, first.reason)
+    assert refuses(again) and (first.shown_to_caller, again.shown_to_caller, again.reason) == (
+        False,
+        True,
+        first.reason,
+    )
 
 
 def test_the_volume_of_a_dead_node_is_named_too(lvm):

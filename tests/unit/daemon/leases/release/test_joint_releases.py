@@ -139,7 +139,7 @@ class Line:
 async def test_a_cancelled_release_is_never_sent(odd):
     line = await Line().fill()
     line.tasks[odd].cancel()
-    assert await line.stop() == {odd: asyncio.CancelledError}
+    assert await line.end() == {odd: asyncio.CancelledError}
     await line.release(resource(4))
     assert sent(line.store) == [{0}, {1, 2, 3} - {odd}, {4}]
     assert numbers(line.store.ours()) == {odd}
@@ -152,7 +152,7 @@ async def test_if_the_sender_is_cancelled_the_others_go_again_without_it():
     line.goes_on.set()
     await came.wait()
     line.tasks[1].cancel()
-    assert await line.stop() == {1: asyncio.CancelledError}
+    assert await line.end() == {1: asyncio.CancelledError}
     assert sent(line.store) == [{0}, {1, 2, 3}, {2, 3}]
     assert numbers(line.store.ours()) == {1}
 
@@ -167,7 +167,7 @@ async def test_a_failed_call_fails_those_that_it_had_and_no_later_one():
     await turn()
     line.store.loses["release"] = 1
     goes_on.set()
-    assert await line.stop() == dict.fromkeys((1, 2, 3), StoreUnavailable)
+    assert await line.end() == dict.fromkeys((1, 2, 3), StoreUnavailable)
     assert sent(line.store) == [{0}, {1, 2, 3}, {4}]
 
 
@@ -177,4 +177,4 @@ async def test_a_slow_call_holds_up_no_other_lun():
     other = line.release(B)
     await turn()
     assert other.done() and B not in line.store.ours()
-    assert not await line.stop()
+    assert not await line.end()
