@@ -54,10 +54,7 @@ def _describe_freed_leases(who: Mapping[str, object], node: str, boot_id: str) -
 
 
 def _describe_last_contact(client: ControlClient, node: str, boot_id: str) -> str:
-    try:
-        answer = client.ask("node-list")
-    except EnforcerError:  # an older daemon
-        return "When it was last heard is not known."
+    answer = client.ask("node-list")
     named = [each for each in mappings(answer, "nodes") if each.get("node") == node]
     records = [each for each in named if _is_boot(each, node, boot_id) or boot_id.startswith(UNREPORTED)]
     if any(each.get("live") is True for each in records):

@@ -40,11 +40,9 @@ class PeerNode:
     live: bool
     version: str = ""
     policy_digest: str = ""
-    luns: frozenset[str] | None = None  # None if it has never said which it sees
+    luns: frozenset[str] | None = None  # None if it has never published which it sees
     state: NodeState | None = None
     system: frozenset[ResourceId] = frozenset()  # it has published that its system lives there
-    # It refuses what another node uses without a lease, as versions from 0.5.0 on do.
-    respects_unleased_uses: bool = True
     is_too_old: bool = False  # its live boot runs a version before 0.6.0
     damaged: str = ""  # a record of it that cannot be read
 
@@ -108,7 +106,6 @@ def _peer(records: Sequence[NodeRecord]) -> PeerNode:
         published.luns | published.former,
         state if state is not None and state.boot_id == newest.holder.boot_id else None,
         frozenset(use.resource for use in published.uses if use.system),
-        published.unleased is not None,
         record_with_facts.describes_live_boot and bool(disk_facts.too_old_version(record_with_facts.luns)),
     )
 
@@ -130,9 +127,7 @@ def findings_for_node(me: PeerNode, others: Iterable[PeerNode]) -> Iterator[Find
         yield from _findings_about(peer, mine)
         theirs = peer.guards if peer.live else {}  # a silent node may come back with another policy
         for lun in loose.keys() & theirs.keys():
-            for disk in _unguarded_parts(
-                lun, me, loose[lun], theirs[lun], peer.policy_digest, peer.respects_unleased_uses
-            ):
+            for disk in _unguarded_parts(lun, me, loose[lun], theirs[lun], peer.policy_digest):
                 exposed.setdefault(disk, []).append(peer.node)
     if exposed:
         disks = sorted(exposed)
@@ -170,13 +165,13 @@ class _GuardedLuns:
 
     def __init__(self, nodes: Iterable[PeerNode]) -> None:
         # By LUN, and by the way of guarding.
-        self._nodes_by_guard: dict[str, dict[tuple[LunGuard, str, bool], list[str]]] = {}
+        self._nodes_by_guard: dict[str, dict[tuple[LunGuard, str], list[str]]] = {}
         for node in nodes:
             for lun, guard in node.guards.items():
                 if not _all_parts(guard) <= set(_NOT_ENFORCED):
-                    self._nodes_by_guard.setdefault(lun, {}).setdefault(
-                        (guard, node.policy_digest, node.respects_unleased_uses), []
-                    ).append(node.node)
+                    self._nodes_by_guard.setdefault(lun, {}).setdefault((guard, node.policy_digest), []).append(
+                        node.node
+                    )
 
     def writable_by(self, peer: PeerNode) -> list[str]:
         """List the guarded disks that a node can write to without a lease."""
@@ -190,7 +185,7 @@ class _GuardedLuns:
 
     def seen_by(self, peer: PeerNode) -> list[str]:
         """List the LUNs that a node may see, and that another one guards."""
-        # A detached node does not tell of the LUNs that it gets later.
+        # A detached node does not publish the LUNs that it gets later.
         seen = (
             self._nodes_by_guard.keys()
             if peer.luns is None or peer.is_detached
@@ -283,12 +278,10 @@ def _not_fully_guarded(peer: PeerNode) -> dict[str, LunGuard]:
     return {lun: each for lun, each in peer.guards.items() if each.parts or each.whole is not GuardLevel.ENFORCE}
 
 
-def _unguarded_parts(
-    lun: str, node: PeerNode, writer: LunGuard, guard: LunGuard, policy: str, respects_uses: bool
-) -> Iterator[str]:
+def _unguarded_parts(lun: str, node: PeerNode, writer: LunGuard, guard: LunGuard, policy: str) -> Iterator[str]:
     """Yield the largest parts of a LUN that a node with this policy guards, but ``node`` does not.
 
-    No node can guard its own system. That is safe if the other one ``respects_uses``.
+    No node can guard its own system. That is safe, because the others refuse what it uses without a lease.
     """
     same_policy = policy == node.policy_digest and not node.is_detached
     if same_policy and writer.whole in _UNLISTED.get(guard.whole, ()):
@@ -298,7 +291,7 @@ def _unguarded_parts(
         paths &= {path for path, _ in writer.parts}
     found: list[tuple[str, ...]] = []
     for path in sorted({(), *paths}):
-        if respects_uses and not node.is_detached and any(map(ResourceId(lun, path).overlaps, node.system)):
+        if not node.is_detached and any(map(ResourceId(lun, path).overlaps, node.system)):
             continue
         is_open = writer.level_of(path) in _NOT_ENFORCED or (writer.whole in _UNLISTED and not same_policy)
         if is_open and guard.level_of(path) not in _NOT_ENFORCED and not any(path[: len(x)] == x for x in found):

@@ -22,7 +22,7 @@ from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
 
 _ANSWER_TIMEOUT_S = 50.0  # systemd waits 60 s
-_SILENT_S = 5.0  # for a keeper that has written no state: it is about to, or is of an older version
+_SILENT_S = 5.0  # for a keeper that has written no state: it is about to, or cannot
 _POLL_S = 0.05
 
 

@@ -104,7 +104,11 @@ def settle_daemon_terms(chosen: Settings, *, in_rosters: bool = False) -> Settin
 
 
 def _terms_of_running_programs(wanted: Settings) -> Settings | None:
-    """Gather the terms from the files of programs that have written none, as those before 0.5.0."""
+    """Gather the terms from the other files of the running programs.
+
+    Their own file may be lost or damaged, and programs before 0.5.0, which pip does not refuse, wrote none. With the
+    wanted settings instead, a lease could get a later cut than it has promised, or lose its holder's name.
+    """
     run_dir = Path(wanted.paths.run_dir)
     if not any(os.path.lexists(run_dir / name) for name in (run_files.DEADLINE, membership.FILE)):
         return None  # no store has answered in this boot

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The file ``keeper.json`` in the run directory: the keeper's settings, times and last reload.
 
-Only root can read it, because the settings may be private. A keeper of 0.3.0 writes none.
+Only root can read it, because the settings may be private.
 """
 
 from __future__ import annotations

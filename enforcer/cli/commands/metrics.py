@@ -93,13 +93,11 @@ def _status_samples(status: Mapping[str, object]) -> Iterator[Sample]:
             yield Sample(metric, value)
     yield Sample("waiting_callers", number(mapping(status, "counters"), "waiting"))
     found = answers.findings(status)
-    if "findings" in status:  # an older daemon does not know its peers, so a 0 would promise too much
-        yield from _finding_samples(found)
+    yield from _finding_samples(found)
     yield Sample("conflicts", sum(each.code == "two-writers" for each in found))
-    if "kept" in status:  # an older daemon does not say
-        causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))
-        yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in KeptCause)
-        yield Sample("wrong_paths", len(texts(status, "wrong_paths")))
+    causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))
+    yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in KeptCause)
+    yield Sample("wrong_paths", len(texts(status, "wrong_paths")))
     verdicts, latency = mapping(status, "verdicts"), mapping(status, "latency")
     yield from (Sample("verdicts_total", number(verdicts, effect), {"effect": effect}) for effect in verdicts)
     for stage in latency:

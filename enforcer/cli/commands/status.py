@@ -54,12 +54,7 @@ def run(options: Namespace, output: Output) -> int:
 
 
 def _ask(options: Namespace, *, cluster: bool) -> Mapping[str, object]:
-    client = ControlClient(options.socket)
-    if not cluster:
-        return client.ask("status")
-    if "findings" not in client.ask("status"):
-        raise EnforcerError("this older enforcerd does not know its peers' states", hint="systemctl restart enforcerd")
-    return client.ask("cluster-status")
+    return ControlClient(options.socket).ask("cluster-status" if cluster else "status")
 
 
 def _headline(data: Mapping[str, object], *, cluster: bool) -> Headline:
@@ -104,8 +99,7 @@ def _run_as_plugin(options: Namespace, output: Output, *, cluster: bool) -> _Plu
     if state is _PluginStatus.OK and (unknown or data.get("trouble")):
         state = _PluginStatus.UNKNOWN
     if options.json:
-        made = {"findings": [each.as_json() for each in found]}  # for an older daemon
-        output.json({"schema": 1, **made, **data, "health": state.name.lower()})
+        output.json({"schema": 1, **data, "health": state.name.lower()})
         return state
     counts = Counter(each.severity for each in found if not each.accepted)
     figures = " ".join(f"{each}={counts[each]};;;0" for each in (Severity.CRITICAL, Severity.WARNING))

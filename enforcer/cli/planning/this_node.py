@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.audit.read import old_records
 from enforcer.frontend.control_client import ControlClient
 from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.fenced_nodes import FencedNodes
@@ -73,7 +72,7 @@ def scan(socket: Path | str, root: Path = Path("/")) -> NodeSnapshot:
     try:
         settings = load(fencing=False)
     except EnforcerError:
-        settings = Settings()  # a mistake there is no mistake of the policy
+        settings = Settings()  # an error there is not an error in the policy
     paths = settings.paths
     asks_pacemaker = settings.cluster.view is ViewKind.PACEMAKER
     status = _ask(socket, "status", _PACEMAKER_EXTRA_S * asks_pacemaker)
@@ -134,9 +133,8 @@ def _is_enforced(device: Mapping[str, object]) -> bool:
 
 
 def _conflicts(answer: Mapping[str, object], status: Mapping[str, object]) -> SeenBy:
-    if "conflicts" not in answer:  # an older daemon, or one that waits for its store
-        named = (old_records.conflict(warning)[0] for warning in texts(status, "warnings"))
-        return dict.fromkeys(filter(None, named), frozenset())
+    if "conflicts" not in answer:  # the daemon waits for its store
+        return {text(each, "subject"): frozenset() for each in mappings(status, "conflicts")}
     found: dict[str, frozenset[str]] = {}
     for use in mappings(answer, "conflicts"):
         resource = text(use, "resource")

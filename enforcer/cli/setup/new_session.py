@@ -43,12 +43,12 @@ def run(options: Namespace, output: Output) -> int:
     config = without_terms(settings.load(options.config))
     status = client.ask("status")
     _check_files(status)
-    before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 reports the ttl of its file
+    before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # if no keeper has had a session in this boot
     if before_s == _wanted_ttl_s(config, run_dir):
         ttl_s = before_s
         message = f"nothing to do: the session already has a ttl of {ttl_s:g} s"
     else:
-        _check_no_reboot(status, config, run_dir)
+        _check_no_reboot(status)
         watchdog = _stoppable_watchdog(config, run_dir)
         _has_no_session(client)
         if not options.json:
@@ -98,10 +98,9 @@ def _check_files(status: Mapping[str, object]) -> None:
         raise UsageError(f"only etcd keeps the ttl of a session, and this node uses {kind}", hint="enforcer status")
 
 
-def _check_no_reboot(status: Mapping[str, object], config: settings.Settings, run_dir: Path) -> None:
+def _check_no_reboot(status: Mapping[str, object]) -> None:
     """Raise if another changed setting needs a reboot. The restarts would apply the whole file."""
-    moved = Path(config.paths.run_dir).resolve() != run_dir.resolve()  # a daemon of 0.3.0 names nothing as pending
-    if moved or any(text(each, "step") == ApplyStep.REBOOT for each in mappings(status, "pending")):
+    if any(text(each, "step") == ApplyStep.REBOOT for each in mappings(status, "pending")):
         raise EnforcerError("another changed setting needs a reboot, which also applies the ttl", hint=_REBOOT_HINT)
 
 

@@ -71,21 +71,16 @@ def _fetch_one(node: str, command: str, path: Path) -> FetchedLog:
     except (OSError, ValueError) as error:
         return FetchedLog(node, path, error=str(error))
     remarks = "\n".join(map(from_bytes, lines))
-    unread, finished = _unread(lines) or _unread_by_old_version(remarks)
+    unread = _unread(lines)
     message = " ".join(remarks[:4096].split()) or f"exit code {ssh.returncode}"
-    ended = not ssh.returncode or (unread and 0 < ssh.returncode <= max(Exit) and finished)
+    ended = not ssh.returncode or (unread and 0 < ssh.returncode <= max(Exit))
     return FetchedLog(node, path, ahead_s, "" if ended and clock else message, unread)
 
 
-def _unread(lines: list[bytes]) -> tuple[tuple[str, ...], bool] | None:
+def _unread(lines: list[bytes]) -> tuple[str, ...]:
     """Find the line with which the other node ends if it has finished. ssh may write after it."""
     for line in reversed(lines):
         with suppress(ValueError, RecursionError):
             if isinstance(answer := json.loads(line), dict) and isinstance(answer.get("unread"), list):
-                return tuple(for_terminal(str(what), 2048) for what in answer["unread"]), True
-    return None
-
-
-def _unread_by_old_version(remarks: str) -> tuple[tuple[str, ...], bool]:
-    """Versions before 0.4.0 write only sentences. One that has failed ends with a hint."""
-    return tuple(re.findall("(?m)^enforcer: Not read: (.*)", remarks)), "hint: " not in remarks
+                return tuple(for_terminal(str(what), 2048) for what in answer["unread"])
+    return ()

@@ -78,7 +78,7 @@ class TopPoller:
         nodes = dict[str, bool]()
         for each in mappings(who, "nodes"):
             nodes[text(each, "node")] = nodes.get(text(each, "node")) or each.get("live") is True
-        found = [each for each in answers.findings(status) if worst_severity([each])] if "findings" in status else []
+        found = [each for each in answers.findings(status) if worst_severity([each])]
         errors = [*filter(None, [text(who, "trouble")]), *self._unread]
         warnings = [*texts(status, "warnings"), *errors]
         oldest = self._refusals[0].when if len(self._refusals) == MAX_REFUSALS else None

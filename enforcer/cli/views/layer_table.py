@@ -54,7 +54,7 @@ def render(data: Mapping[str, object]) -> list[RenderableType]:
 
 
 def _name_rows(device: Mapping[str, object]) -> Iterator[Row]:
-    """Yield the row for the origin of the LUN's name. An older daemon does not report it."""
+    """Yield the row for the origin of the LUN's name."""
     if named_by := text(device, "named_by"):
         yield "name", "this node", f"from {named_by}"
     elif why := why_unidentified(device):

@@ -92,7 +92,7 @@ def milliseconds(micros: int) -> str:
 
 
 def waiting_caller(caller: Mapping[str, object]) -> str:
-    """Describe an entry of ``waiting`` in the daemon's status. An older daemon names no step."""
+    """Describe an entry of ``waiting`` in the daemon's status."""
     program = f"{json_fields.text(caller, 'comm')}[{json_fields.number(caller, 'pid')}]"
     wants = f"{json_fields.text(caller, 'kind')} {json_fields.text(caller, 'device')}"
     message = f"{json_fields.number(caller, 'waited_ms') / 1000:4.1f} s  {program}  {wants}"

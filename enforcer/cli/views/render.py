@@ -193,14 +193,8 @@ def _other_disagreements(data: Mapping[str, object]) -> list[str]:
     stranded = (lease for lease in mappings(data, "leases") if text(lease, "liveness") == "stranded")
     boots = {text(mapping(lease, "holder"), "boot_id") for lease in stranded} - {""}
     messages = texts(data, "disagreements")
-    if "disagreements_about" not in data:
-        return [each for each in messages if _boot_in_old_daemons_line(each) not in boots]
     shown = {text(each, "message") for each in mappings(data, "disagreements_about") if text(each, "boot_id") in boots}
     return [each for each in messages if each not in shown]
-
-
-def _boot_in_old_daemons_line(message: str) -> str:
-    return message.rpartition(" --boot-id ")[2]
 
 
 def fencing_advice(lease: Mapping[str, object]) -> list[Table | Text]:

@@ -55,7 +55,8 @@ def test_a_recorded_remedy_comes_after_the_warning_and_on_one_line(words, remedy
 def test_the_who_command_offers_it_once_and_a_hint_warns_too(daemon: Daemon, monkeypatch, capsys) -> None:
     monkeypatch.setenv("COLUMNS", "50")
     said = f"wwn-0x5000c500aa/p1: stranded, node-1 is gone but may still write: {COMMAND}"
-    daemon.replies = {"who": {**WHO, "disagreements": [said]}}
+    about = [{"message": said, "boot_id": OTHER_BOOT}]
+    daemon.replies = {"who": {**WHO, "disagreements": [said], "disagreements_about": about}}
     main(["who", "--socket", str(daemon.path)])
     assert_warned(printed(capsys))
     main(["fence", "--socket", str(daemon.path), "confirm", "node-1"])

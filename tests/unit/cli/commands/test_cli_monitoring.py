@@ -52,7 +52,7 @@ def test_top_shows_the_dead_holder_and_the_waiting_and_refused_callers(daemon):
 
 
 @pytest.mark.parametrize("words", [["status"], ["top", "--file", ONE]], ids=["status", "top"])
-def test_a_long_step_is_shown_whole_and_as_text_and_an_older_daemon_names_none(daemon, words):
+def test_a_long_step_is_shown_whole_and_as_text_and_none_is_made_up(daemon, words):
     daemon.replies = REPLIES
     said = enforcer("--socket", daemon.path, *words).out
     assert "mount[" in said and "waits for" not in said
@@ -107,17 +107,13 @@ def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_reported(daemo
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    "version",
-    ['{enforcer} 2>{said}; sed "s/Not read:/hint: unseen/" {said} >&2', "unset ENFORCER_UNREAD_AS_JSON; {enforcer}"],
-    ids=["reworded", "older"],
-)
-def test_a_node_reports_what_it_could_not_read_of_its_log(daemon, tmp_path, monkeypatch, version):
+def test_a_node_reports_what_it_could_not_read_of_its_log(daemon, tmp_path, monkeypatch):
+    reworded = '{enforcer} 2>{said}; sed "s/Not read:/hint: unseen/" {said} >&2'
     (log := tmp_path / "log").write_text("damaged\n" + TWO.read_text())
     command = f'{sys.executable} -m enforcer.cli.main "$@" --file {log}'
     programs = {
         "ssh": f'PATH={tmp_path}:$PATH /bin/sh -c "$2"',
-        "enforcer": f"cd {ROOT}; {version.format(enforcer=command, said=tmp_path / 'said')}; exit 1",
+        "enforcer": f"cd {ROOT}; {reworded.format(enforcer=command, said=tmp_path / 'said')}; exit 1",
     }
     for name, text in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")

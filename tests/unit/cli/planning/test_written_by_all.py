@@ -234,13 +234,13 @@ def by_conflict(node, daemon):
     return ObjectionCause.CONFLICT
 
 
-def by_an_older_daemon(node, daemon):
-    daemon.replies = {"status": {"warnings": [f"IN USE ON TWO NODES: {C}/p1: sdc1 is in use here"]}, "who": {}}
+def by_the_status_alone(node, daemon):
+    daemon.replies = {"status": {"conflicts": [{"subject": f"{C}/p1", "message": "sdc1 is in use here"}]}, "who": {}}
     node.socket = daemon.path
     return ObjectionCause.CONFLICT
 
 
-@pytest.mark.parametrize("evidence", [by_settings, by_header, by_conflict, by_an_older_daemon])
+@pytest.mark.parametrize("evidence", [by_settings, by_header, by_conflict, by_the_status_alone])
 def test_ready_and_doctor_object_and_promote_warns_until_an_earlier_rule_is_off(node, daemon, evidence):
     node.policy(rule("san", "audit", C) + rule("other", "audit", D))
     assert enforcer("audit", "ready", "san", *node.log()).code == 0 and node.doctor() == []

@@ -93,9 +93,8 @@ def test_check_answers_as_a_monitoring_plug_in_and_status_keeps_its_exit_code(da
 
 def test_check_is_critical_without_a_daemon_and_unknown_where_that_cannot_answer(daemon, tmp_path):
     assert enforcer("--socket", tmp_path / "none", "status", "--check").code == 2
-    daemon.replies = REPLIES
+    daemon.replies = {"cluster-status": {"ok": False, "error": "the store did not answer"}}
     assert enforcer("--socket", daemon.path, "status", "--check", "--cluster").code == 3
-    assert "systemctl restart enforcerd" in enforcer("--socket", daemon.path, "status", "--cluster").err
 
 
 def test_status_top_and_the_metrics_show_the_same_finding_as_text(daemon):
