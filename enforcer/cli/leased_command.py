@@ -16,6 +16,7 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from enforcer.frontend.advice import read_hint
 from enforcer.frontend.control_client import ControlClient
 from enforcer.node import cgroups
 from enforcer.util.errors import EnforcerError, Exit, LeaseLost, LeaseTaken, NotRunning, UsageError
@@ -51,7 +52,7 @@ def acquire_lease(socket: Path, request: Mapping[str, object], wait_s: float) ->
             raise
         else:
             if taken := text(answer, "taken", 1024):
-                raise LeaseTaken(taken, hint=text(answer, "hint", 1024))
+                raise LeaseTaken(taken, hint=read_hint(answer))
             return answer
         time.sleep(RETRY_DELAY_S)
 

@@ -38,7 +38,7 @@ from typing import NamedTuple
 from enforcer.linux.processes import run_async
 from enforcer.linux.processes.trusted_programs import untrusted_reason
 from enforcer.settings import FenceAgent
-from enforcer.util.errors import EnforcerError
+from enforcer.util.errors import EnforcerError, FencingHint
 from enforcer.util.escape import for_terminal
 from enforcer.util.redact import only_program
 
@@ -81,7 +81,9 @@ async def switch_off(agent: FenceAgent, node: str, was_off: bool, before: Callab
     if first.is_off:
         raise WasOff(
             f"{agent.name} says that {node} was off already: suspended? another machine's plug?",
-            hint=f"look at it: if it is without power, enforcer fence run {node} --was-off, or fence confirm",
+            hint=FencingHint(
+                f"look at it: if it is without power, enforcer fence run {node} --was-off, or fence confirm", node
+            ),
         )
     if not first.is_on:
         raise _not_off(agent, node, f"cannot tell whether {node} is on ({first.exit_description})", first.line)
@@ -115,7 +117,7 @@ async def _metadata(agent: FenceAgent, node: str) -> bytes:
 def _not_off(agent: FenceAgent, node: str, problem: str, output: str = "") -> NotOff:
     check = f"run {only_program(agent.program)} by hand, and look at [fencing.{node}] in enforcer.toml"
     confirm = f"find its boot id with enforcer who, and run: enforcer fence confirm {node} --boot-id ID"
-    error = NotOff(f"{agent.name} {problem}", hint=f"{check}; if it is without power, {confirm}")
+    error = NotOff(f"{agent.name} {problem}", hint=FencingHint(f"if it is without power, {confirm}", node, check))
     error.output = output
     return error
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 
 from enforcer.util import json_fields
+from enforcer.util.errors import FencingHint
 
 # As shlex.quote writes it. The group is atomic, or a row of quotes would be tried in every way that it can be paired.
 _WORD = r"""(?>(?:"'"|'[^']*'|[^\s;,])+)"""
@@ -51,22 +52,27 @@ def split_with_warnings(text: str, *, warned: bool = False) -> list[str]:
     return [*found, *filter(None, [text[at:].strip("; ")])] if found else [text]
 
 
-def warning_for(hint: str) -> str:
-    """Return the warning for a hint that stays in one piece, or "" if it names neither command."""
-    nodes = dict.fromkeys(command[1] for command in _COMMAND.finditer(hint))
-    return warning(" and ".join(nodes) or "the node") if _FENCING_COMMAND.search(hint) else ""
-
-
 def hint_lines(hint: str) -> list[str]:
-    """Split a hint into lines, with a warning before the step that fences. Earlier steps need none.
+    """Split a hint into lines, with a warning before the step that fences."""
+    if isinstance(hint, FencingHint):
+        return [*hint_lines(hint.earlier), warning(hint.node or "the node"), f"hint: {hint.step}"]
+    return [f"hint: {hint}"] if hint else []
 
-    A hint may come from a daemon of any version, so only the command itself shows that it needs the warning.
+
+def read_hint(reply: Mapping[str, object]) -> str:
+    """Return the hint in a daemon's reply.
+
+    Without the key ``fencing``, only the command tells that it needs the warning. A daemon of 0.6.0 never sends that
+    key, and none does for the remedy of a refusal, which an external store may have worded.
     """
-    fences = _FENCING_COMMAND.search(hint)
-    if not fences:
-        return [f"hint: {hint}"] if hint else []
-    before, _, lead = hint[: fences.start()].rpartition("; ")
-    return [*hint_lines(before), warning_for(hint), f"hint: {lead}{hint[fences.start() :]}"]
+    if fencing := json_fields.mapping(reply, "fencing"):
+        return FencingHint(*(json_fields.text(fencing, key, 1024) for key in ("step", "node", "earlier")))
+    hint = json_fields.text(reply, "hint", 1024)
+    if not (command := _FENCING_COMMAND.search(hint)):
+        return hint
+    earlier, _, lead = hint[: command.start()].rpartition("; ")
+    nodes = dict.fromkeys(each[1] for each in _COMMAND.finditer(hint))
+    return FencingHint(lead + hint[command.start() :], " and ".join(nodes), earlier)
 
 
 def describe_left_reservation(entry: Mapping[str, object]) -> str:

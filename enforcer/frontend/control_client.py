@@ -122,5 +122,7 @@ def _parse_reply(line: bytes) -> Mapping[str, object]:
 def _raise_if_refused(reply: Mapping[str, object]) -> Mapping[str, object]:
     if reply.get("ok") is True:
         return reply
+    from enforcer.frontend.advice import read_hint  # a command that succeeds does not pay for its patterns
+
     message = text(reply, "error", 1024) or "the daemon refused, and did not say why"
-    raise Refused(message, text(reply, "hint", 1024), number(reply, "exit") or int(Exit.FAILURE))
+    raise Refused(message, read_hint(reply), number(reply, "exit") or int(Exit.FAILURE))

@@ -49,7 +49,7 @@ from enforcer.model.lease import (
     Liveness,
 )
 from enforcer.model.lease_facts import trim_facts
-from enforcer.util.errors import EnforcerError, LeaseLost, NodeLive, StoreUnavailable
+from enforcer.util.errors import EnforcerError, FencingHint, LeaseLost, NodeLive, StoreUnavailable
 from enforcer.util.replace import replace
 
 _Record = TypeVar("_Record", Lease, CleanRelease)
@@ -416,9 +416,9 @@ def why_unproven(held: HeldLease) -> str:
     return ""
 
 
-def fence_command(holder: Holder) -> str:
+def fence_command(holder: Holder) -> FencingHint:
     """Return the command by which an administrator confirms that this boot is silent."""
-    return f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
+    return FencingHint(f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}", holder.node)
 
 
 def check_fence(

@@ -8,7 +8,7 @@ from typing import Protocol, runtime_checkable
 
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness, NodeRecord
 from enforcer.stores.claims import fence_command
-from enforcer.util.errors import EnforcerError, NodeLive
+from enforcer.util.errors import EnforcerError, FencingHint, NodeLive
 
 # Not SILENT: a takeover by the clock must also bar the boot, which could otherwise come back with a new deadline.
 _OVER = (Liveness.FENCED, Liveness.REBOOTED)
@@ -42,5 +42,7 @@ def check_retire(node: str, me: Holder, nodes: Collection[NodeRecord], leases: C
         )
     if kept := [each.lease for each in held if each.liveness not in _OVER]:
         commands = "; ".join(dict.fromkeys(fence_command(lease.holder) for lease in kept))
-        raise EnforcerError(f"{node} still holds {kept[0].resource}, and may still write", hint=commands)
+        raise EnforcerError(
+            f"{node} still holds {kept[0].resource}, and may still write", hint=FencingHint(commands, node)
+        )
     return [each.lease for each in held]

@@ -27,6 +27,22 @@ class Hint(StrEnum):
     DOCTOR = "enforcer doctor"
 
 
+class FencingHint(str):
+    """A hint whose ``step`` declares that ``node`` is off, so it is shown below a warning.
+
+    ``earlier`` are steps before it, which need none.
+    """
+
+    step: str
+    node: str
+    earlier: str
+
+    def __new__(cls, step: str, node: str = "", earlier: str = "") -> FencingHint:
+        hint = super().__new__(cls, f"{earlier}; {step}" if earlier else step)
+        hint.step, hint.node, hint.earlier = step, node, earlier
+        return hint
+
+
 class EnforcerError(Exception):
     """An expected failure. ``str()`` is the sentence; ``hint`` says what to do about it."""
 

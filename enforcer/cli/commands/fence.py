@@ -19,7 +19,7 @@ from enforcer.cli.recovery_arguments import _FENCE_CONFIRM_HELP, _FENCE_RUN_HELP
 from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
-from enforcer.util.errors import EnforcerError, Exit, UsageError
+from enforcer.util.errors import EnforcerError, Exit, FencingHint, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
@@ -89,4 +89,4 @@ def _boot_id_hint(client: ControlClient, options: Namespace) -> str:
     if not boots:
         return f"{for_terminal(options.node)} holds no lease that waits for a fencing (enforcer who)"
     name = for_terminal(options.node)
-    return " or ".join(f"enforcer fence confirm {name} --boot-id {boot}" for boot in sorted(boots))
+    return FencingHint(" or ".join(f"enforcer fence confirm {name} --boot-id {boot}" for boot in sorted(boots)), name)

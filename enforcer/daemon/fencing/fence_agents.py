@@ -10,7 +10,7 @@ from enforcer.audit.failures import FailureLog
 from enforcer.cluster.fence_agent import NotOff, switch_off
 from enforcer.linux.processes.trusted_programs import untrusted_reason
 from enforcer.settings import FenceAgent, FencingSettings
-from enforcer.util.errors import EnforcerError
+from enforcer.util.errors import EnforcerError, FencingHint
 from enforcer.util.redact import only_program
 
 log = logging.getLogger(__name__)
@@ -53,6 +53,7 @@ class FenceAgents:
             raise EnforcerError("a node does not switch itself off", hint="run this on another node")
         agent = self._nodes.get(node)
         if agent is None:
-            hint = f"add [fencing.{node}] to enforcer.toml and restart enforcerd; or switch it off, and fence confirm"
+            add_agent = f"add [fencing.{node}] to enforcer.toml and restart enforcerd"
+            hint = FencingHint("or switch it off, and fence confirm", node, add_agent)
             raise EnforcerError(f"{node} has no fence agent", hint=hint)
         return agent

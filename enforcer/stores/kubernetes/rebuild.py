@@ -25,7 +25,7 @@ from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import StoreState, oldest_leases
 from enforcer.stores.rebuilding import LeaseChanges, RebuildReport, StoreRebuildResult
 from enforcer.util.clock import boot_ns
-from enforcer.util.errors import EnforcerError
+from enforcer.util.errors import EnforcerError, FencingHint
 
 MAX_NAMED = 5
 TOKEN_GAP = 10**9  # tokens between two rebuilds, for grants that no reporter has seen
@@ -141,7 +141,10 @@ class KubernetesRebuild:
             raise EnforcerError(
                 f"the lease store stays stopped: no report from {', '.join(running[:MAX_NAMED])}{more}, "
                 "and a node without a report may use any volume",
-                hint=f"bring each back, or switch it off and run: {confirm}; then repeat this",
+                hint=FencingHint(
+                    f"bring each back, or switch it off and run: {confirm}; then repeat this",
+                    " and ".join(running[:MAX_NAMED]),
+                ),
             )
         on_luns: dict[str, list[Lease]] = {}
         for lease in stored:

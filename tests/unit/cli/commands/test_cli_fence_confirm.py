@@ -136,5 +136,6 @@ def test_the_who_command_goes_by_what_a_disagreement_is_about_and_not_by_its_mes
 def test_a_hint_that_offers_only_the_taint_gets_the_warning() -> None:
     taint = "kubectl taint node node-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
     warning = "make sure that node-1 is off or cut off from the storage, and only then:"
-    assert advice.hint_lines(f"look at node-1; or: {taint}") == ["hint: look at node-1", warning, f"hint: or: {taint}"]
-    assert advice.hint_lines("kubectl get nodes") == ["hint: kubectl get nodes"]
+    hint = advice.read_hint({"hint": f"look at node-1; or: {taint}"})
+    assert advice.hint_lines(hint) == ["hint: look at node-1", warning, f"hint: or: {taint}"]
+    assert advice.hint_lines(advice.read_hint({"hint": "kubectl get nodes"})) == ["hint: kubectl get nodes"]
