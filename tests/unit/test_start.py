@@ -141,7 +141,7 @@ from enforcer.model.lease import Holder
 chosen = settings.parse({text!r})
 access = backends.make_access(chosen)
 me = Holder("node-1", "boot-1", "s1")
-backends.make_board(backends.make_store(chosen, me, access, backends.Guarantees(None)))
+backends.make_board(backends.make_store(chosen, me, access, backends.GuaranteeSource(None)))
 backends.make_view(chosen, None, None, None, None, None)
 print(*sys.modules)
 """

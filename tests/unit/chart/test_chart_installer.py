@@ -452,7 +452,7 @@ def test_a_home_that_is_a_link_is_emptied(node: Node) -> None:
 
 def test_the_installer_opens_the_file_for_its_complaints_itself(tmp_path: Path) -> None:
     program = (
-        "from enforcer.chart import installer as i; i.SAID = 'said'; i.VALUES = 'missing.json'; exit(i.main('n1'))"
+        "from enforcer.chart import installer as i; i.OUTPUT = 'said'; i.VALUES = 'missing.json'; exit(i.main('n1'))"
     )
     assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path).returncode == 1
     assert "missing.json" in (tmp_path / "said").read_text()

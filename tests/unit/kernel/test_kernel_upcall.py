@@ -43,7 +43,7 @@ def as_user(*looks):
 
 async def scenario():
     server = upcall.UpcallServer(where, lambda _tid: False)
-    await server.start(lambda tid, unique: server.verdict(unique, b"an answer"), lambda unique: None, lambda: None)
+    await server.start(lambda tid, unique: server.send_verdict(unique, b"an answer"), lambda unique: None, lambda: None)
     anchor = where / "anchor"
     print(await asyncio.to_thread(os.getxattr, anchor, ASK))
     print(len(await asyncio.to_thread(os.getxattr, anchor, PROBE)))
@@ -66,14 +66,14 @@ sys.path.insert(0, {str(ROOT)!r})
 from enforcer.daemon.judging import gate
 from enforcer.kernel import fuse, upcall
 
-fuse.attr_reply = lambda node, size: bytes(16) + fuse.attributes(node, size)  # valid for no time
+fuse.attr_reply = lambda node, size: bytes(16) + fuse.encode_attributes(node, size)  # valid for no time
 gate.WATCH_S = 1e-6
 
 async def scenario():
     server = upcall.UpcallServer(Path({{where!r}}, "upcall"), lambda _tid: False)
     await server.start(lambda tid, unique: None, lambda unique: None, lambda: None)
-    await asyncio.to_thread(server.identity)
-    attached = gate.Attached(dict(parts=-1, unlocked=-1), dict(), None, False)
+    await asyncio.to_thread(server.anchor_identity)
+    attached = gate.AttachedGate(dict(parts=-1, unlocked=-1), dict(), None, False)
     watching = asyncio.create_task(gate.Gate(attached, None, server, None, Path({{where!r}}), protect=False).watch())
     for _ in range(100):
         await asyncio.sleep(0)
@@ -95,14 +95,14 @@ from enforcer.linux import mountinfo
 
 logging.basicConfig(stream=sys.stdout, format="%(message)s")
 where = Path({{where!r}}, "upcall")
-upcall._labels = lambda: ["context=no_such_context", "max_read=4096"]
-upcall.START_NS *= 1000  # nobody waits for an anchor that has ended
+upcall._selinux_options = lambda: ["context=no_such_context", "max_read=4096"]
+upcall.START_TIMEOUT_NS *= 1000  # nobody waits for an anchor that has ended
 run = os.execv  # the second mount works, but its file may not be run
 os.execv = lambda *how: b"max_read" in list(mountinfo.read())[-1].options or run(*how)
 
 async def scenario():
     server = upcall.UpcallServer(where, lambda _tid: False)
-    await server.start(lambda tid, unique: server.verdict(unique, b"an answer"), lambda unique: None, lambda: None)
+    await server.start(lambda tid, unique: server.send_verdict(unique, b"an answer"), lambda unique: None, lambda: None)
     print(await asyncio.to_thread(os.getxattr, where / "anchor", ASK))
     server.close()
     print(os.path.ismount(where / "served"))

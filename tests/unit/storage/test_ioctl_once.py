@@ -22,7 +22,7 @@ from enforcer.storage.disk_access import OpenDisk
 # The child has the kernel end each of its ioctls with EINTR, by a filter of seccomp(2).
 INTERRUPTED = """
 import ctypes, errno, os, struct, sys
-from enforcer.model.reservations.reservation import Kind
+from enforcer.model.reservations.reservation import ReservationType
 from enforcer.storage.commands import nvme as nvme_commands
 from enforcer.storage.reservations import commands as ports
 from enforcer.storage.disk_access import OpenDisk
@@ -34,9 +34,9 @@ code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line 
 prctl, no_new_privileges, seccomp, zero = ctypes.CDLL(None).prctl, 38, 22, ctypes.c_long(0)
 assert prctl(no_new_privileges, ctypes.c_long(1), zero, zero, zero) == 0
 assert prctl(seccomp, ctypes.c_long(2), struct.pack("HP", len(lines), ctypes.addressof(code)), zero, zero) == 0
-for port in ports.NvmePort(nvme_commands.Namespace(disk, 1)), ports.ScsiPort(disk):
+for port in ports.NvmePort(nvme_commands.NvmeNamespace(disk, 1)), ports.ScsiPort(disk):
     try:
-        port.preempt(1, 2, Kind.WE, abort=True)
+        port.preempt(1, 2, ReservationType.WE, abort=True)
     except OSError as error:
         print(error.strerror)
 """

@@ -210,7 +210,8 @@ def test_every_verb_has_help_with_an_example(capsys: pytest.CaptureFixture[str])
 
 def test_rich_is_not_imported_for_json_nor_by_anything_that_the_daemon_uses() -> None:
     program = (
-        "import sys\nfrom enforcer.audit import buildid, tell, writer; from enforcer.audit.read import verify\n"
+        "import sys\nfrom enforcer.audit import buildid, caller_terminal, writer\n"
+        "from enforcer.audit.read import verify\n"
         "from enforcer.cli.main import main\n"
         "main(['version', '--json'])\n"
         "sys.exit('rich' in sys.modules or 'elftools' in sys.modules)"

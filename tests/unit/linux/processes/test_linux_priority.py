@@ -22,7 +22,7 @@ from enforcer.linux.processes import priority, run, run_async
 os.setpriority(os.PRIO_PROCESS, 0, {nice})
 early = threading.Thread(target=threading.Event().wait, daemon=True)
 early.start()
-priority.go_first("enforcerd")
+priority.raise_priority("enforcerd")
 def mine(thread=0):
     return [os.getpriority(os.PRIO_PROCESS, thread), int(open("/proc/self/autogroup").read().split()[2])]
 """

@@ -36,7 +36,7 @@ behind, here = os.fsencode(dead / "disk"), os.getpid()
 try:
     sources.resolve(here, behind, may_wait=False)
 except BlockingIOError:
-    print("it would wait", sources.filesystem(here, behind) == nodes.filesystem_of(cached_stat(dead)))
+    print("it would wait", sources.filesystem_containing(here, behind) == nodes.filesystem_of(cached_stat(dead)))
 """
 
 
