@@ -143,7 +143,7 @@ def test_only_the_labels_of_shared_disks_without_a_rule_are_read(tmp_path, clust
         monkeypatch.setattr(wiring.LabelCache, "read", of)
         return await cluster.named()
 
-    async def of(_, devices, *, anew):
+    async def of(_, devices, *, force):
         asked.extend(each.name for each in devices)
         return {}
 
