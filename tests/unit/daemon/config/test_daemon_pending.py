@@ -268,7 +268,12 @@ def test_a_setting_is_pending_until_each_of_its_programs_has_restarted(node: Nod
 
 
 @pytest.mark.parametrize(("name", "step"), [("node.name", "drain"), ("lost.cut", "drain"), ("paths.run_dir", "reboot")])
-def test_no_restart_is_named_that_would_apply_another_setting_unsafely(node: Node, name: str, step: str) -> None:
+def test_no_restart_is_named_that_would_apply_another_setting_unsafely(
+    node: Node, monkeypatch: pytest.MonkeyPatch, name: str, step: str
+) -> None:
+    # The keeper reaches no store, so each of its tries would erase the session that is written below.
+    monkeypatch.setattr("enforcer.keeper.duties.write_session", lambda *_: None)
+
     async def scenario() -> None:
         edits = ETCD | {"store.renew": "4s", name: OTHER[name]}
         node.configure(edits)
