@@ -269,7 +269,7 @@ async def a_store_with_room_is_not_full(c: Cluster, _place: Path) -> None:
 ABILITIES = {
     KeepsCleanReleases: ("Keeps the record for the veto", a_record_reaches_the_next_holder_and_no_later_one),
     HasRosters: ("Keeps the keys", all_read_a_roster),
-    HasConflictBoard: ("Tells the holder", all_read_a_use_until_it_ends),
+    HasConflictBoard: ("Notifies the holder", all_read_a_use_until_it_ends),
     HasMountBoard: ("Lists the mounts", all_read_a_mount),
     RetiresNodes: ("Forgets a node", a_retired_node_is_forgotten),
     HasRebuilder: ("Can be [rebuilt", a_rebuild_keeps_only_what_is_reported),
@@ -277,14 +277,14 @@ ABILITIES = {
     TracksContact: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
     ShowsStartingBoots: ("Shows a new boot", a_node_with_a_session_is_not_starting),
     HasPaths: ("Reports a session", a_disk_without_multipath_is_no_single_path),
-    CanBeFull: ("Says that it is full", a_store_with_room_is_not_full),
+    CanBeFull: ("Reports that it is full", a_store_with_room_is_not_full),
     TakesSnapshots: ("Answers several questions", a_look_keeps_its_moment),
     HasConflicts: ("Includes uses", a_look_has_the_uses),
-    TakesNearbySnapshots: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
+    TakesNearbySnapshots: ("Sends a quiet node", a_near_look_leaves_out_other_disks),
     FindsUnleasedUses: ("Searches the uses", a_search_finds_the_uses_of_other_nodes),
     ForgetsGrants: ("Keeps no trace of a grant", a_fenced_boot_is_deposed),
     EstimatesAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
-    ObservesUses: ("Hears when", others_see_that_a_lease_is_used),
+    ObservesUses: ("Is notified when", others_see_that_a_lease_is_used),
 }
 
 

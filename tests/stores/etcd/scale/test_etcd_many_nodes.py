@@ -62,7 +62,7 @@ async def ask(node: Node) -> StoreReader:
     await now.leases()
     await now.last_grants()
     await now.nodes()
-    now.uses()
+    now.posted_conflicts()
     return now
 
 

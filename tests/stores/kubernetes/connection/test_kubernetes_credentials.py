@@ -165,7 +165,7 @@ def test_a_refused_credential_is_replaced_within_the_request(kubernetes, plugin,
         one = await c.boot("node-1")
         proof = {"token_file": str(file)} if kind == "token file" else {"exec_file": str(plugin.file)}
         offer(valid=False)
-        assert one.store.api.change(replace(c.access_of("node-1"), cert="", key="", **proof))
+        assert one.store.api.reconfigure(replace(c.access_of("node-1"), cert="", key="", **proof))
         assert "says 401" in refused(await one.take("a"), LeaseStatus.UNKNOWN)
         offer(valid=True)
         ahead[0] = 16

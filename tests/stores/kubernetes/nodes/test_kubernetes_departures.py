@@ -462,7 +462,7 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
         async def requests():
             """Count those for a volume that is attached, leased and given back, and those of a sweep and a look."""
             await watch_for(time, 45)
-            await looks.poll()
+            await looks.scan()
             c.wait_for_cache("nodesessions", "nodedisks")
             wire.requests.clear()
             await tell(stays, "a", guard=GuardLevel.ENFORCE)
@@ -472,7 +472,7 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
             await owners.silences((), (), await owners.peers(), [], [])
             for_grant = len(wire.requests)
             await sweep(stays)
-            await looks.poll()
+            await looks.scan()
             in_all = len(wire.requests)
             await stays.give(granted.token, "a")
             await tell(stays)
@@ -490,7 +490,7 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
                 await node.store.close()
             for _ in range(20):  # without the rounds in between, a watcher widens its view slowly
                 await watch_for(time, 45)
-                await looks.poll()
+                await looks.scan()
                 if len(c.names("nodedisks")) == 2:
                     break
         after = await requests()
