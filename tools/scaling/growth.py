@@ -131,7 +131,7 @@ def rounds(url: str, where: Path, nodes: int, luns: int) -> dict[str, Work]:
         asyncio.Runner(loop_factory=_CountingLoop) as runner,
         mock.patch.object(Reconciler, "run", autospec=True) as run,
     ):
-        return runner.run(_rounds(url, where, nodes, luns, lambda: run.call_args.args[0].once()))
+        return runner.run(_rounds(url, where, nodes, luns, lambda: run.call_args.args[0].run_once()))
 
 
 async def _rounds(url: str, where: Path, nodes: int, luns: int, once: Callable[[], Awaitable[None]]) -> dict[str, Work]:
