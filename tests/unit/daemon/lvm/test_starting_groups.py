@@ -79,7 +79,7 @@ def test_a_start_that_loads_no_table_keeps_the_disk_no_longer_than_its_agent_run
     async def scenario():
         await start.change()
         assert B in start.store.ours()
-        await start.stop()
+        await start.end()
         assert not start.store.ours()
 
     run(scenario())
