@@ -15,11 +15,13 @@ import itertools
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import NamedTuple
-from xml.etree.ElementTree import Element
+from typing import TYPE_CHECKING, NamedTuple
 
 from enforcer.cluster.pacemaker.pacemaker_agents import devices_used
 from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput, child, parse, required_attribute
+
+if TYPE_CHECKING:
+    from xml.etree.ElementTree import Element
 
 STORED = "var/lib/pacemaker/cib/cib.xml"
 _SETS = "instance_attributes"
