@@ -40,11 +40,11 @@ class Told:
     """Stands for the attribute."""
 
     def __init__(self, uses):
-        self.snapshot, self.limits, self._published = uses, [], PublishedUses(self)
+        self.now, self.limits, self._published = uses, [], PublishedUses(self)
 
-    async def posted_conflicts(self, limit_s):
+    async def uses(self, limit_s):
         self.limits.append(limit_s)
-        return self.snapshot
+        return self.now
 
     def objection(self, picture, use):
         opinion = asyncio.run(self._published.amend(Opinion(OpinionKind.VOUCHES, ""), picture, use))
@@ -118,10 +118,10 @@ def test_a_value_that_vanishes_under_a_waiting_start_still_counts_until_its_node
     picture, use = calls("system_id", "start", kind="mount")[0]
     told = Told({peer(picture).name: frozenset(use.resources)})
     assert told.objection(picture, use)
-    told.snapshot = {}
+    told.now = {}
     assert told.objection(picture, use)
     assert not told.objection(replace(picture, caller=replace(picture.caller, pid=99)), use), "the next start is free"
-    told.snapshot = {peer(picture).name: frozenset()} if end == "new value" else {}
+    told.now = {peer(picture).name: frozenset()} if end == "new value" else {}
     assert not told.objection(with_peer(picture, online=end != "offline"), use)
 
 
