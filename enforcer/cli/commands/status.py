@@ -42,14 +42,14 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    from enforcer.cli.views import cluster_table, narrow_table, render
+    from enforcer.cli.views import cluster_table, narrow_table, render, status_grid
 
     first = _headline(data, cluster=cluster)
     if cluster:
         narrow_table.draw(output, [render.cell(first, first.style), *cluster_table.render(data)])
     else:
         counters = options.counters
-        narrow_table.draw(output, [render.cell(first, first.style), *render.status_grid(data, counters=counters)])
+        narrow_table.draw(output, [render.cell(first, first.style), *status_grid.render(data, counters=counters)])
     return Exit.OK
 
 

@@ -61,9 +61,9 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    from enforcer.cli.views import layer_table, narrow_table, render
+    from enforcer.cli.views import layer_table, narrow_table, who_tables
 
-    narrow_table.draw(output, layer_table.render(data) if data.get("layers") else render.who_tables(data))
+    narrow_table.draw(output, layer_table.render(data) if data.get("layers") else who_tables.render(data))
     return Exit.OK
 
 

@@ -12,7 +12,8 @@ from rich.text import Text
 from enforcer.audit.sentence import localize_times
 from enforcer.cli.views import finding_lines
 from enforcer.cli.views.narrow_table import NarrowTable
-from enforcer.cli.views.render import cell, liveness_cell
+from enforcer.cli.views.render import cell
+from enforcer.cli.views.who_tables import liveness_cell
 from enforcer.health import answers
 from enforcer.util.json_fields import mapping, mappings, number, text
 

@@ -14,7 +14,8 @@ from rich.text import Text
 
 from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.cli.views.narrow_table import NarrowTable
-from enforcer.cli.views.render import cell, fencing_advice, pool_tables, reservation_tables, why_unidentified
+from enforcer.cli.views.render import cell
+from enforcer.cli.views.who_tables import fencing_advice, pool_tables, reservation_tables, why_unidentified
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 
 Row = tuple[str, str, str]  # layer, whom it names, what it says

@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The tables of ``enforcer who``: leases, pools, devices, nodes and reservations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from rich.console import RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from enforcer.audit.read.view import parse_time
+from enforcer.audit.sentence import to_local_time
+from enforcer.cli import uncertainty as cli_doubt
+from enforcer.cli.views.liveness import liveness
+from enforcer.cli.views.narrow_table import NarrowTable
+from enforcer.cli.views.render import cell, plain_text
+from enforcer.util.escape import PATH_LIMIT
+from enforcer.util.json_fields import mapping, mappings, number, text, texts
+
+_LIVENESS_STYLES = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
+_STATE_STYLES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow", "conflict": "bold red"}
+
+
+def render(data: Mapping[str, object]) -> list[RenderableType]:
+    """Render the view of ``who``: leases, devices (guarded first), nodes, then disagreements."""
+    renderables: list[RenderableType] = []
+    leases = mappings(data, "leases")
+    if leases:
+        renderables.append(_lease_table(leases))
+    elif cli_doubt.uncertainty_reason(data):
+        renderables.append(Text("the leases are not known", style="yellow"))
+    else:
+        renderables.append(Text("no leases", style="dim"))
+    for table in pool_tables(data):
+        renderables += [Text(""), table]
+    devices = mappings(data, "devices")
+    if devices:
+        renderables += [Text(""), _device_table(sorted(devices, key=_guarded_first))]
+    nodes = mappings(data, "nodes")
+    if nodes:
+        renderables += [Text(""), _node_table(nodes)]
+    for table in reservation_tables(data):
+        renderables += [Text(""), table]
+    for lease in leases:
+        renderables += fencing_advice(lease)
+    cluster = mapping(data, "cluster")
+    if text(cluster, "view") not in ("", "none"):
+        renderables += [
+            Text(""),
+            cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red"),
+        ]
+    renderables += [cell(f"! {message}", "bold red") for message in _other_disagreements(data)]
+    return renderables
+
+
+def _other_disagreements(data: Mapping[str, object]) -> list[str]:
+    """List the disagreements, except those about a stranded holder.
+
+    :func:`fencing_advice` has shown their command.
+    """
+    stranded = (lease for lease in mappings(data, "leases") if text(lease, "liveness") == "stranded")
+    boots = {text(mapping(lease, "holder"), "boot_id") for lease in stranded} - {""}
+    messages = texts(data, "disagreements")
+    shown = {text(each, "message") for each in mappings(data, "disagreements_about") if text(each, "boot_id") in boots}
+    return [each for each in messages if each not in shown]
+
+
+def fencing_advice(lease: Mapping[str, object]) -> list[Table | Text]:
+    """Render the command to type for a stranded lease, and nothing for any other."""
+    if text(lease, "liveness") != "stranded":
+        return []
+    node, boot = text(mapping(lease, "holder"), "node"), text(mapping(lease, "holder"), "boot_id")
+    message = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
+    uncertainty = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
+    return [
+        *uncertainty,
+        cell(message, "bold yellow"),
+        cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold"),
+    ]
+
+
+def pool_tables(data: Mapping[str, object]) -> list[NarrowTable]:
+    """Return the table of leased arrays and pools, or nothing if there is none."""
+    rows = [
+        (
+            cell(text(pool, "name") or text(pool, "resource")),
+            cell(text(pool, "kind")),
+            cell(text(pool, "holder")),
+            cell(", ".join(texts(pool, "devices"))),
+            cell(", ".join(texts(pool, "disks"))),
+        )
+        for pool in mappings(data, "pools")
+    ]
+    return [NarrowTable(("pool", "kind", "holder", "devices here", "disks"), rows)] if rows else []
+
+
+def reservation_tables(data: Mapping[str, object]) -> list[NarrowTable]:
+    """Return the table of reservations, with a row for each key, or nothing if there is none."""
+    rows = [
+        (
+            cell(text(lun, "lun")),
+            cell("?" if text(lun, "unread") else text(lun, "type") or "none"),
+            cell("foreign", "yellow") if key.get("foreign") is True else cell(text(key, "node") or "unknown"),
+            cell(text(key, "key")),
+            cell(", ".join(filter(None, (text(key, "role"), _key_state(key, text(lun, "unread")))))),
+        )
+        for lun in mappings(data, "reservations")
+        for key in mappings(lun, "keys")
+    ]
+    return [NarrowTable(("reservation", "type", "node", "key", "state"), rows)] if rows else []
+
+
+def _key_state(key: Mapping[str, object], unread: str) -> str:
+    if unread:
+        return f"not read: {unread}"
+    return "holds" if key.get("holds") is True else "registered" if key.get("registered") is True else "not registered"
+
+
+def _lease_table(leases: Sequence[Mapping[str, object]]) -> NarrowTable:
+    header = ("lease", "mode", "holder", "liveness", "since", "token", "use")
+    rows = []
+    for lease in leases:
+        holder, facts = mapping(lease, "holder"), mapping(lease, "facts")
+        use = " ".join(filter(None, (text(facts, "fstype"), text(facts, "target"), text(facts, "comm"))))
+        began = to_local_time(parse_time(text(lease, "since")))
+        row = (
+            cell(text(lease, "resource")),
+            cell(text(lease, "mode")),
+            cell(text(holder, "node")),
+            liveness_cell(lease),
+            cell(f"{began:%Y-%m-%d %H:%M}" if began else text(lease, "since")),
+            cell(number(lease, "token")),
+            cell(use),
+        )
+        rows.append(row)
+    return NarrowTable(header, rows)
+
+
+def liveness_cell(lease: Mapping[str, object]) -> Text:
+    return cell(liveness(lease), _LIVENESS_STYLES.get(liveness(lease), ""))
+
+
+def _guarded_first(device: Mapping[str, object]) -> tuple[bool, bool]:
+    state = text(device, "state")
+    return state == "unguarded" or bool(text(device, "system")), state == "unknown"
+
+
+def _device_table(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
+    header = ("device", "dev", "state", "uses", "rule", "seen by", "resources", "named by")
+    rows = []
+    for device in devices:
+        state = "reader" if device.get("reader") is True else text(device, "state")
+        system = text(device, "system")
+        note = text(device, "problem") or (f"system: {system}" if system else "")
+        note = note or (why_unidentified(device) if text(device, "remedy") else "")
+        row = (
+            cell(text(device, "name")),
+            cell(text(device, "dev")),
+            cell(state, _STATE_STYLES.get(state, "")),
+            cell(plain_text(device.get("uses"))),
+            cell(text(device, "rule")),
+            cell(" ".join(texts(device, "seen_by"))),
+            cell(", ".join(filter(None, (" ".join(texts(device, "resources")), note)))),
+            cell(text(device, "named_by")),
+        )
+        rows.append(row)
+    return NarrowTable(header, rows)
+
+
+def why_unidentified(device: Mapping[str, object]) -> str:
+    """Explain why other nodes cannot know a device by its name, with the remedy; "" if they can."""
+    return ": ".join(filter(None, (text(device, "unidentified", PATH_LIMIT), text(device, "remedy"))))
+
+
+def _node_table(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
+    header = ("node", "live", "boot id", "policy", "LUNs")
+    rows = []
+    digests = {text(node, "policy_digest") for node in nodes}
+    for node in nodes:
+        live = node.get("live") is True
+        row = (
+            cell(text(node, "node")),
+            cell("yes" if live else "no", "green" if live else "red"),
+            cell(text(node, "boot_id")),
+            cell(text(node, "policy_digest")[:12], "yellow" if len(digests) > 1 else ""),
+            cell(f"{len(texts(node, 'luns'))}{', older enforcer' if node.get('older') is True else ''}"),
+        )
+        rows.append(row)
+    return NarrowTable(header, rows)
