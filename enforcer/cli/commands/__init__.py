@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One module for each verb, and what each of them must offer. Their arguments are in enforcer.cli.arguments."""
+"""One module for each command. It fetches the data, and prints JSON or a few lines.
+
+``cli/arguments.py`` has the options, ``cli/views`` draws the larger tables, and ``cli/viewer`` the audit log.
+"""
 
 from __future__ import annotations
 

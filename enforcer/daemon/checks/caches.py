@@ -4,6 +4,8 @@
 Before such a LUN is used, every cached block of it is dropped, and a changed partition table is read again. When
 another node releases a LUN, the same is done for local readers: no gate asks them, and they should not see stale blocks
 forever.
+
+``leases/grant/disk_checks.py`` decides when a grant needs this.
 """
 
 from __future__ import annotations

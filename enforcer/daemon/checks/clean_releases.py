@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Records of clean releases, on their way from one holder to the next.
+"""Releases leases in the store, and passes the records of clean releases from one holder to the next.
 
 A grant takes the record out of the store, so it cannot outlive a holder that crashes. A release writes a new one if a
 filesystem was mounted under the lease and the disk now calls it unmounted. If nothing was permitted under the lease,

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Serializes operations per LUN. The wait for a lock counts against the caller's time budget.
+"""Serializes operations per LUN, and asks the store for a grant under that lock (:meth:`LunLocks.ask_store`).
 
-While the store is silent, the first in the queue uses up its budget, and all behind it would reach their deadline with
-no reason to give. So a caller that gets the lock with little time left is denied with the reason that came while it
-waited.
+The wait for a lock counts against the caller's time budget. While the store is silent, the first in the queue uses up
+its budget, and all behind it would reach their deadline with no reason to give. So a caller that gets the lock with
+little time left is denied with the reason that came while it waited.
 
 Each logical volume has a lock of its own, which is taken before that of its LUN. Work that concerns only the volume
 needs no other, so a slow volume delays no neighbour.

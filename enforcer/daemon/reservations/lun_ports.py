@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Sends reservation commands to a LUN by its paths, of which any may be dead, silent or inaccessible."""
+"""Chooses the reservation type for a LUN's paths, and sends reservation commands by them.
+
+Any path may be dead, silent or inaccessible.
+"""
 
 from __future__ import annotations
 

@@ -376,10 +376,11 @@ class IdleCheck:
         *,
         btrfs: bool = False,
     ) -> KeptReason | None:
-        """Return why :meth:`is_idle` is false, or None.
+        """Open each device exclusively and write its cache back. Return why the lease must stay, or None.
 
-        ``keep_waiting`` is called for a disk that is late, and decides whether to keep waiting. ``btrfs`` means that
-        the next mount claims the devices before it asks, and would take one that we probe for missing.
+        ``held`` and ``wrote`` are as for :meth:`is_idle`. ``keep_waiting`` is called for a disk that is late, and
+        decides whether to keep waiting. ``btrfs`` means that the next mount claims the devices before it asks, and
+        would take one that we probe for missing.
         """
         if is_change(resource):
             return None  # LVM writes past the cache, and whatever claims its disks has another lease

@@ -427,7 +427,7 @@ class LeaseReleaser:
             permits=bool(held.permits) or self._is_kept_by_pool(held),
             counted=any(map(used, devices)) or any(map(self._uses.zfs_may_reopen, devices)),
             inherited=held.readopted,
-            # Not for free.
+            # The search is costly, and only matters for an inherited lease.
             lun_unknown=held.readopted and self._idle_check.has_unknown_lun_in_use(unexplained=held.stale),
         )
 

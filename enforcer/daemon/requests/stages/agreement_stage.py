@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The last stage: the cluster manager and the lease store must both agree. A caller may wait."""
+"""The last stage: asks ``manager_stage.py``, then ``lease_stage.py``, and repeats that while the caller may wait."""
 
 from __future__ import annotations
 

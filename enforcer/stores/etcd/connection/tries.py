@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The tries of one call, hedged: a late try goes on beside the next, as its member may only be slow."""
+"""The tries of one call, hedged: a late try goes on beside the next, as its member may only be slow.
+
+``PER_TRY_S`` in ``client.py`` says when a try is late.
+"""
 
 from __future__ import annotations
 
