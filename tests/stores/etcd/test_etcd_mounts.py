@@ -37,7 +37,7 @@ class Own:
     def __init__(self, *mounts: GuardedMount) -> None:
         self.mounts = mounts
 
-    def now(self) -> tuple[GuardedMount, ...]:
+    def current(self) -> tuple[GuardedMount, ...]:
         return self.mounts
 
 
