@@ -24,6 +24,7 @@ from enforcer.daemon.status.own_devices import OwnDevices
 from enforcer.daemon.status.readers import LayerReader
 from enforcer.daemon.status.verbs import WhoVerb
 from enforcer.frontend.control_client import ControlClient
+from tools.rig.rounds import no_mount_points
 
 _ALL_CLEAR = ("free", "no leases", "0 leases", "layers agree", "nothing is mounted\n", "no node has", "holds no lease")
 
@@ -35,12 +36,20 @@ async def answers(node: Node, place: Path, state: StoreHealth) -> dict[str, Any]
     machine.build()
     idle: Any = SimpleNamespace(left_s=lambda: None, known_liveness=(), current=tuple)  # no session, conflict or mount
     own = OwnDevices(machine.devices, machine.leases, machine.tables, idle, node.holder.node)
+    writers = machine.round_parts().health_report().unguarded_writers
     with contextlib.closing(LayerReader(node.holder.node, machine.disks)) as looking:
         who, layers, mounts = await asyncio.gather(
             WhoVerb(
-                node.holder, own, node.store, NoCluster(), idle, state=state, unguarded_writers=None, places=None
+                node.holder,
+                own,
+                node.store,
+                NoCluster(),
+                idle,
+                state=state,
+                unguarded_writers=writers,
+                places=no_mount_points,
             ).answer({}),
-            LayersVerb(own, node.store, NoCluster(), idle, looking, places=None).answer(
+            LayersVerb(own, node.store, NoCluster(), idle, looking, places=no_mount_points).answer(
                 {"devices": [str(lab_node.SECOND)]}
             ),
             ClusterMounts(node.holder, node.store, idle, state).answer({}),

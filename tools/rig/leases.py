@@ -7,11 +7,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import cast
 
-from enforcer.cluster.view import ClusterView
+from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
+from enforcer.daemon.devices.peers.other_nodes import OtherNodes
+from enforcer.daemon.fencing.fence_agents import FenceAgents
+from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
@@ -28,6 +31,7 @@ from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.wiring.lease_parts import make_leases
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, NodeRecord
+from enforcer.settings import FencingSettings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.stores.interface import LeaseStore
 
@@ -95,6 +99,12 @@ class _NoUses:
 def no_bystanders() -> Bystanders:
     """Build the bystanders of a cluster that has none."""
     return Bystanders(_NoUses(), ignore)
+
+
+def no_fence_agents(store: LeaseStore, me: Holder) -> Fencer:
+    """Build the fencer of a node whose settings name no fence agent."""
+    peers = PeerUses(store, me, OtherNodes(unknown=False, alone=False))
+    return Fencer(FenceAgents(FencingSettings(), me.node), store, NoCluster(), ignore, peer_uses=peers)
 
 
 def no_outdated_stacks() -> OutdatedStacks:

@@ -7,6 +7,7 @@ It has no kernel and no disks, and no processes of its own, so a thousand of the
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -15,22 +16,20 @@ from enforcer.cluster.view import NoCluster
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
-from enforcer.daemon.health.coverage import PolicyCoverage
-from enforcer.daemon.health.report import HealthReport
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
-from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
+from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import ResourceId, UseKind
-from enforcer.model.lease import Claim, Granted, Holder
+from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
 from enforcer.policy.rules import Defaults, Match, Policy, Rule, RuleMode
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
@@ -40,6 +39,7 @@ from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
 from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
+from tools.rig.rounds import RoundParts
 from tools.rig.stores import make_etcd_store
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
@@ -105,6 +105,16 @@ class Daemon(NamedTuple):
     leases: Leases
 
 
+class _NoState:
+    """The health report of a daemon that publishes no state."""
+
+    async def state(self, names: PublishedFacts) -> str:
+        return ""
+
+    def on_records(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        pass
+
+
 def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, has_state: bool = True) -> Daemon:
     """With all that these parts need. Without a state, it publishes what a daemon of 0.3.0 does."""
     tables, disks = DictTables(), Disks(site.root)
@@ -125,9 +135,9 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
     reservations = Reservations(
         devices, member.store, member.holder, disks, reserved, uses.counts_of, notice=ignore, bystanders=no_bystanders()
     )
-    leases = lab_leases(
-        LeaseClient(member.store, member.holder, lambda: None, multi_attached=None), devices, uses, disks, reservations
-    )
+    client = LeaseClient(member.store, member.holder, lambda: None, multi_attached=None)
+    leases = lab_leases(client, devices, uses, disks, reservations)
+    parts = RoundParts(client, devices, leases, disks, policy)
     uncounted = UncountedUses(devices, uses, disks)
     conflicts = ConflictTracker(
         member.store.conflict_board(), devices.entries, member.holder, lambda *_: None, in_handovers=dict
@@ -138,39 +148,14 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         ManagerStage(NoCluster(), leases, lvm_programs=()),
         conflicts,
         lambda *_: None,
-        pools=None,
+        pools=parts.older_pools(state, ignore),
         writers=UnleasedWriters(devices, uncounted, disks),
     )
-    coverage = PolicyCoverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
-    report = HealthReport(
-        member.holder,
-        policy,
-        coverage,
-        lambda: {"enforcing": True, "mode": "enforce"},
-        tuple,
-        "",
-        warnings=list,
-        agents=(),
-    )
-    neighbours = NeighbourExchange(
-        member.store,
-        devices,
-        policy,
-        here=member.holder.node,
-        session=lambda: member.session.facts,
-        cache=site.root / f"seen-{member.holder.node}.json",
-        manager_name=str,
-        report=report if has_state else None,
-        old_maps=frozenset,
-        homes=frozenset,
-        kept=None,
-        former=None,
-        initiators=None,
-        mark_names=None,
-        own_uses=None,
-        peer_uses=None,
-        claimant=None,
-        comparer=None,
+    neighbours = parts.neighbours(
+        lambda: member.session.facts,
+        site.root / f"seen-{member.holder.node}.json",
+        parts.health_report(lambda: {"enforcing": True, "mode": "enforce"}) if has_state else _NoState(),
+        uncovered=lambda: covered.uncovered,
     )
     reconciler = Reconciler(
         devices,
@@ -181,7 +166,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         state,
         on_store_read=(),
         on_leases=(),
-        report=None,
+        report=parts.store_rebuild().report,
         pause=asyncio.sleep,
     )
     return Daemon(reconciler, state, devices, leases)

@@ -39,10 +39,10 @@ _RUNNING = ContextVar[_RunningVerb | None]("command", default=None)
 
 
 @asynccontextmanager
-async def attribute_to_user(pid: int, request: Mapping[str, object], notice: Notice | None) -> AsyncIterator[None]:
+async def attribute_to_user(pid: int, request: Mapping[str, object], notice: Notice) -> AsyncIterator[None]:
     """Run a verb for a process. One that succeeds without a note of its own gets a note of the kind ``command``."""
     verb = str(request.get("verb"))
-    if notice is None or verb not in _VERBS:
+    if verb not in _VERBS:
         yield
         return
     command = _RunningVerb(_VERBS[verb], await asyncio.to_thread(processes_login.audit_fields, pid))

@@ -65,9 +65,9 @@ class ControlServer:
         acting: Mapping[str, Verb],
         audit: AuditLog,
         group: int | None,
-        news: EventPublisher | None,
+        news: EventPublisher,
         for_peer: Mapping[str, PeerVerb],
-        notice: Notice | None,
+        notice: Notice,
     ) -> None:
         self._notice = notice
         self._path, self._audit, self._group = path, audit, group
@@ -129,7 +129,7 @@ class ControlServer:
         if verb == "follow":
             await self._follow(reader, writer)
             return
-        if verb == "events" and self._news is not None:
+        if verb == "events":
             gone = asyncio.ensure_future(reader.read(1))
             try:
                 await self._news.stream(request, partial(_send, writer), gone)
@@ -172,11 +172,10 @@ class ControlServer:
 
     async def _hello(self, _request: Mapping[str, object]) -> Answer:
         """Return the protocol, version and verbs of this daemon."""
-        streams = {"follow", "events"} if self._news is not None else {"follow"}
         return {
             "protocol": PROTOCOL,
             "version": __version__,
-            "verbs": sorted({*streams, *self._reading, *self._acting, *self.for_peer}),
+            "verbs": sorted({"follow", "events", *self._reading, *self._acting, *self.for_peer}),
         }
 
     async def _follow(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -23,12 +23,10 @@ _RULE = "kubernetes"  # the id in the shipped policy file
 class NodeLabeller:
     """Keeps the label of this node's Node up to date.
 
-    With ``pinned``, the gate outlives this daemon. With ``boot``, only the Node of that machine is labelled.
+    With ``pinned``, the gate outlives this daemon. Only the Node of the machine with this ``boot`` is labelled.
     """
 
-    def __init__(
-        self, api: KubernetesApi, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot | None
-    ) -> None:
+    def __init__(self, api: KubernetesApi, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot) -> None:
         self._api = api
         self._node = node
         self._policy = policy
@@ -51,12 +49,11 @@ class NodeLabeller:
     async def run_once(self) -> None:
         """Check the label, if that is due. Raises nothing."""
         try:
-            enforcing = _is_enforcing(self._policy.now) and (await self._boot.is_member() if self._boot else True)
+            enforcing = _is_enforcing(self._policy.now) and await self._boot.is_member()
             if enforcing is None or (enforcing == self._written and boot_ns() < self._next_ns):
                 return
             self._written = None
-            boot_ids = self._boot.boot_ids if self._boot else ()
-            if await set_label(self._api, self._node, enforcing=enforcing, boot_ids=boot_ids):
+            if await set_label(self._api, self._node, enforcing=enforcing, boot_ids=self._boot.boot_ids):
                 self._written = enforcing
             self._next_ns = boot_ns() + int(_CHECK_S * SECOND_NS)
             self._last_error = ""

@@ -41,7 +41,7 @@ class LeaseLedger:
     reservations: Reservations
     locks: LunLocks
     listener: LedgerListener
-    is_stopped: Callable[[ResourceId], bool] = lambda _: False  # see Leases
+    is_stopped: Callable[[ResourceId], bool]  # see Leases
     held: Holdings = field(default_factory=Holdings)
     others: PeerLeases = field(default_factory=PeerLeases)
     wished: frozenset[ResourceId] = frozenset()  # callers on other nodes wait for these

@@ -42,7 +42,7 @@ class RuleCommands:
         node: str,
         policy: CurrentPolicy,
         notice: Callable[[str, str, dict[str, object]], None],
-        failures: FailureLog | None,
+        failures: FailureLog,
     ) -> None:
         self._node, self._policy, self._notice = node, policy, notice
         self._commands = CommandRunner(steps=False, failures=failures)

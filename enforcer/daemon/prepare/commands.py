@@ -85,7 +85,7 @@ class CommandRunner:
     behind. ``failures`` gets the arguments and the output of a command that fails.
     """
 
-    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: FailureLog | None) -> None:
+    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: FailureLog) -> None:
         self._failures = failures
         self._scopes = steps and (Path("/run/systemd/system").is_dir() if scopes is None else scopes)
         self._steps = steps
@@ -111,7 +111,7 @@ class CommandRunner:
     def _error(self, command: Argv, problem: str, output: bytes = b"", *, ours: bool) -> StepFailed:
         lines = (line.strip() for line in os.fsdecode(output).splitlines())
         whole = "; ".join(filter(None, (f"{shlex.join(command)}: {problem}", *lines)))
-        pointer = self._failures.append(whole) if self._failures else ""
+        pointer = self._failures.append(whole)
         return StepFailed(f"{safe_command_name(command, ours=ours)}: {problem}{pointer}")
 
     async def run(

@@ -46,7 +46,7 @@ class CoveredUses:
         manager_stage: ManagerStage,
         conflicts: ConflictTracker,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        pools: OlderPools | None,
+        pools: OlderPools,
         writers: UnleasedWriters,
     ) -> None:
         self._devices, self._leases = devices, leases
@@ -105,7 +105,7 @@ class CoveredUses:
                 uses.write_off_closed(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.is_used(dev)):
                     continue  # perhaps it just ends: checked again in the next round
-                if not self.has_asked and self._pools is not None:
+                if not self.has_asked:
                     await self._pools.find_members()
                 self.has_asked = True
                 if not await self._acquire(known):
@@ -113,8 +113,7 @@ class CoveredUses:
         self._suspects, self.uncovered = suspects, uncovered
         self._refused_ns = {dev: at_ns for dev, at_ns in self._refused_ns.items() if dev in uncovered}
         self._unproved &= uncovered
-        if self._pools is not None:
-            await self._pools.acquire_missing_leases(self._conflicts)
+        await self._pools.acquire_missing_leases(self._conflicts)
         return not uncovered
 
     async def settle(self, reader: StoreReader) -> None:

@@ -123,13 +123,13 @@ class NeighbourExchange:
         cache: Path,
         manager_name: Callable[[], str],
         old_maps: Callable[[], frozenset[str]],
-        kept: KeptLeases | None,
-        former: FormerNames | None,
+        kept: KeptLeases,
+        former: FormerNames,
         initiators: Callable[[], frozenset[str]] | None,
-        report: ReportsHealth | None,
-        mark_names: MarkNames | None,
-        own_uses: OwnUses | None,
-        peer_uses: PeerUses | None,
+        report: ReportsHealth,
+        mark_names: MarkNames,
+        own_uses: OwnUses,
+        peer_uses: PeerUses,
         homes: Callable[[], frozenset[str]],
         claimant: ClaimsDisks | None,
         comparer: ComparesDisks | None,
@@ -181,9 +181,8 @@ class NeighbourExchange:
         mine, digest = await self._devices.publication.published_async(), self._policy.now.digest
         mine = self._claimant.add_absent_luns(mine) if self._claimant else mine
         mine = self._comparer.add_uuid_names(mine) if self._comparer else mine
-        state = await self._report.state(mine) if self._report else ""
-        if self._mark_names is not None:
-            mine = await self._mark_names.add_names(mine)
+        state = await self._report.state(mine)
+        mine = await self._mark_names.add_names(mine)
         if self._own_uses is not None:
             mine = replace(mine, uses=await self._own_uses.scan(same_round=same_round))
         if self._initiators is not None:
@@ -194,7 +193,7 @@ class NeighbourExchange:
             mine = replace(mine, manager_name=entry)
         mine = self._claimant.add_claims(mine) if self._claimant else mine
         mine = self._comparer.add_entries(mine) if self._comparer else mine
-        old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
+        old, kept = self.old_maps(), self._kept.to_publish()
         wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
@@ -255,13 +254,12 @@ class NeighbourExchange:
     async def _learn_seen(self, reader: StoreReader) -> bool:
         mine = await self._devices.publication.published_async()
         nodes = await reader.nodes()
-        if self._peer_uses is not None:
-            self._peer_uses.update(nodes, self._asked_ns)
+        self._peer_uses.update(nodes, self._asked_ns)
         found = self._sorted.updated(nodes, self._here)
         if found is not self._sorted:
             self._check_own_uses(found.mine)
         self._sorted = found
-        peers = found.others if self._former is None else await self._former.others(found.others, reader)
+        peers = await self._former.others(found.others, reader)
         if peers is not found.others:
             found = _SortedRecords(nodes, found.mine, peers, peers, all(each.live for each in peers))
         records = found.stateless
@@ -271,15 +269,13 @@ class NeighbourExchange:
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
             leases = await reader.leases()
         inputs = (mine, records, leases)
-        if self._report is not None:
-            self._report.on_records(found.mine, await self._absences.as_peers(peers) if self._absences else peers)
+        self._report.on_records(found.mine, await self._absences.as_peers(peers) if self._absences else peers)
         if inputs == self._learnt_from:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]
         assumed = {x.holder.node: self._assumed(x.holder.node, mine) for x in records if x.luns_unknown}
         others, seen = await asyncio.to_thread(_other_names_and_seen, self._here, mine, records, held, assumed)
-        if self._kept:
-            self._kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
+        self._kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
         new = self._devices.other_nodes.is_visibility_unknown() or seen != self._devices.other_nodes.nodes_by_lun()
         try:
             changed = await self._devices.classifier.set_seen_by(seen, others)

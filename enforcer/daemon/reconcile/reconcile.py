@@ -50,7 +50,7 @@ class Reconciler:
         *,
         on_store_read: Iterable[Callable[[StoreReader], Awaitable[None]]],
         on_leases: Iterable[Callable[[tuple[HeldLease, ...]], Awaitable[None]]],
-        report: Callable[[], Awaitable[bool]] | None,
+        report: Callable[[], Awaitable[bool]],
         pause: Callable[[float], Awaitable[None]],
     ) -> None:
         """Store the collaborators.
@@ -118,7 +118,7 @@ class Reconciler:
         if isinstance(stop, ReportDue) and self._state.stopped:
             self._state.error, self._state.stopped = str(stop), False  # the rest of this round may be slow, or fail
         try:
-            return self._report is not None and await self._report()
+            return await self._report()
         except StoreStopped as error:  # this node cannot report its uses, which another rebuild would not change
             raise ReportDue(str(error), hint=error.hint) if isinstance(stop, ReportDue) else error from None
 

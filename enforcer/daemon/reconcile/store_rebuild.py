@@ -35,7 +35,7 @@ class StoreRebuild:
         leases: Leases,
         names: NamedLeases,
         notice: Callable[[str, str], None],
-        pools: Callable[[Collection[Device]], Awaitable[Mapping[DevNum, Pool]]] | None,
+        pools: Callable[[Collection[Device]], Awaitable[Mapping[DevNum, Pool]]],
     ) -> None:
         self._me, self._store, self._notice = client.me, client.store, notice
         self._devices, self._leases, self._names = devices, leases, names
@@ -121,7 +121,7 @@ class StoreRebuild:
     async def _pool_facts(self, used: list[Device]) -> dict[ResourceId, dict[str, str]]:
         """Find the facts that name a pool, for its own lease and for those of its members. Raises StoreStopped."""
         try:
-            pools = await self._pools(used) if self._pools and used else {}
+            pools = await self._pools(used) if used else {}
         except (OSError, ValueError, EnforcerError) as error:
             why = str(error) or "no answer"
             raise StoreStopped(f"this node cannot report its pools to the lease store: {why}") from error

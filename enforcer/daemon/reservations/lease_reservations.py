@@ -256,7 +256,8 @@ class Reservations:
         member = self.member(lun)
         async with member.lock:
             with request_clock.running(ABORT_S):  # any number of callers may wait for it, so it has its own clock
-                step = await member.run_to_goal(replace(self._eviction_goal(lun, victims, shared=shared), force=force))
+                goal = replace(self._eviction_goal(lun, victims, shared=shared), force=force)
+                step = await member.run_to_goal(goal, bystanders=None)
         if step.end is JoinOutcome.DONE:
             if member.evicted:  # the LUN is reserved now
                 self._bystander_uses.pop(lun, None)

@@ -138,10 +138,10 @@ class Membership:
         self._luns.keys.write(self.lun, KeyNote(self.entry.key, names) if self.entry is not None else None)
         return roster, decided[0]
 
-    async def run_to_goal(self, goal: JoinGoal, bystanders: Bystanders | None = None) -> JoinStep:
+    async def run_to_goal(self, goal: JoinGoal, bystanders: Bystanders | None) -> JoinStep:
         """Run until the goal is reached or refused, and return the last step. Raises nothing.
 
-        ``bystanders``: the run begins no reservation beside one of them.
+        ``bystanders``: the run begins no reservation beside one of them. None for an eviction.
         """
         await self.ports.await_last_move()
         if self.ports.has_pending_move:

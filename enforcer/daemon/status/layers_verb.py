@@ -36,7 +36,7 @@ class LayersVerb:
         view: ClusterView,
         conflicts: ConflictTracker,
         inspector: LayerReader,
-        places: _AddMountPoints | None,
+        places: _AddMountPoints,
     ) -> None:
         self._places = places
         self._own, self._store, self._view, self._conflicts, self._inspector = own, store, view, conflicts, inspector
@@ -56,7 +56,7 @@ class LayersVerb:
     async def _layers(self, chosen: Sequence[KnownDevice]) -> list[Answer]:
         try:
             leases = await self._store.leases()
-            stored: StoredLeases | None = StoredLeases(await self._places(leases) if self._places else leases)
+            stored: StoredLeases | None = StoredLeases(await self._places(leases))
             problem = ""
         except EnforcerError as error:
             stored, problem = None, str(error)

@@ -51,10 +51,10 @@ class WhoVerb:
         store: LeaseStore,
         view: ClusterView,
         conflicts: ConflictTracker,
-        unguarded_writers: UnguardedWriters | None,
+        unguarded_writers: UnguardedWriters,
         *,
         state: StoreHealth,
-        places: _AddMountPoints | None,
+        places: _AddMountPoints,
     ) -> None:
         self._places = places
         self._state = state
@@ -73,7 +73,7 @@ class WhoVerb:
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             disagreements = await self._disagreements(stored, nodes)
             uncertainty = self._uncertainty()
-            if self._places and _request.get("nearby") is not True:
+            if _request.get("nearby") is not True:
                 stored = await self._places(stored)
         except EnforcerError as error:
             stored, nodes, problem = (), (), str(error)
@@ -116,7 +116,7 @@ class WhoVerb:
         for stack in group_by_stack(self._conflicts.known):
             luns = tuple(dict.fromkeys(use.resource.lun for use in stack))
             found += [Disagreement(message, luns) for message in descriptions.describe_conflicts(stack)]
-        by_luns = [*await self._unguarded_writers()] if self._unguarded_writers else []
+        by_luns = [*await self._unguarded_writers()]
         by_luns += own.devices.other_nodes.names.disagreements_by_lun
         by_luns += [
             (held.lease.resource.lun, message)

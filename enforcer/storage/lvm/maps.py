@@ -22,8 +22,8 @@ class VolumeMaps:
     """
 
     disks: DiskAccess
-    whole_groups: tuple[str, ...] = ()  # masks
-    reserved: Callable[[str], bool] = lambda _lun: False  # a lease of all of such a LUN lets only one node write
+    whole_groups: tuple[str, ...]  # masks
+    reserved: Callable[[str], bool]  # a lease of all of such a LUN lets only one node write
 
     def is_leased_whole(self, group: str, disks: Iterable[ResourceId]) -> bool:
         """Return True if a group of this name is leased whole, on whichever disks."""

@@ -16,10 +16,10 @@ from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.health.coverage import PolicyCoverage
-from enforcer.daemon.health.report import HealthReport
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.store_health import StoreHealth
-from enforcer.daemon.reconcile.neighbours import NeighbourExchange
+from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
@@ -28,8 +28,9 @@ from enforcer.storage.identity.system import SystemDevices
 from enforcer.stores.interface import TakesNearbySnapshots
 from tools.rig import labels
 from tools.rig.disks import SIZE, Disks
-from tools.rig.leases import no_outdated_stacks
+from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
 from tools.rig.machine import Machine
+from tools.rig.rounds import RoundParts
 from tools.rig.tables import DictTables
 
 VDB = DevNum(254, 16)
@@ -61,36 +62,13 @@ class Guest:
         self.comparer = DiskComparer(
             here, devices, own, tracked, file, StoreHealth(), lifetimes=lifetimes, nearby=nearby
         )
-        report = HealthReport(
-            node.holder,
-            policy,
-            PolicyCoverage(devices, policy, knows_all=not nearby),
-            dict,
-            tuple,
-            "",
-            warnings=list,
-            agents=(),
+        client, uses = LeaseClient(store, node.holder, lambda: None, multi_attached=None), UseCounts(tables, disks)
+        reserved = ReservedLuns((), root, node.holder.boot_id)
+        reservations = Reservations(
+            devices, store, node.holder, disks, reserved, uses.counts_of, notice=ignore, bystanders=no_bystanders()
         )
-        self._neighbours = NeighbourExchange(
-            store,
-            devices,
-            policy,
-            here=here,
-            session=dict,
-            cache=root / "seen",
-            manager_name=str,
-            report=report,
-            comparer=self.comparer,
-            old_maps=frozenset,
-            homes=frozenset,
-            kept=None,
-            former=None,
-            initiators=None,
-            mark_names=None,
-            own_uses=None,
-            peer_uses=None,
-            claimant=None,
-        )
+        parts = RoundParts(client, devices, lab_leases(client, devices, uses, disks, reservations), disks, policy)
+        self._neighbours = parts.neighbours(dict, root / "seen", parts.health_report(), comparer=self.comparer)
 
     @property
     def disk(self):

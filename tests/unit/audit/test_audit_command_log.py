@@ -16,6 +16,7 @@ from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.base import lock
 from enforcer.daemon.control import server as control
+from enforcer.daemon.control.events import EventPublisher
 from enforcer.daemon.reporting.command_notes import CommandNotes
 from enforcer.daemon.reporting.earlier_runs import EventNumbers, last_record_time, used_numbers
 from enforcer.frontend.command_log import record
@@ -67,9 +68,9 @@ def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(
             acting=verbs,
             audit=log,
             group=None,
-            news=None,
+            news=EventPublisher(ORIGIN.node),
             for_peer={},
-            notice=None,
+            notice=lambda *_: None,
         )
         await server.start()
         log.submit(notice(ORIGIN, "start", ""))

@@ -42,7 +42,7 @@ from enforcer.storage.dmtable import DmTable, DmTableError
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.util.clock import boot_ns
-from tools.rig.leases import lab_fencings
+from tools.rig.leases import lab_fencings, no_fence_agents
 
 T = TypeVar("T")
 LOCAL = DevNum(8, 32)  # no rule speaks of it
@@ -77,7 +77,7 @@ class Court:
     @property
     def parts(self) -> VolumeParts:
         node = self.node
-        maps = VolumeMaps(node.disks, self.whole_groups)
+        maps = VolumeMaps(node.disks, self.whole_groups, lambda _: False)
         make = partial(VolumeParts, node.client, node.devices, node.leases, maps, lambda *_: None, lambda _: None)
         return self._kept("parts", make, self.whole_groups)
 
@@ -157,7 +157,7 @@ class Court:
             core,
             resolver=resolver_of(node),
             manager_stage=ManagerStage(self.view, node.leases, lvm_programs=()),
-            fences=self.fences,
+            fences=self.fences or no_fence_agents(node.store, node.client.me),
             fencings=lab_fencings(self.view, node.store, node.client.me.node),
             volumes=self.volumes,
             pods=self.pods,

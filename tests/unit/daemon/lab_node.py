@@ -40,6 +40,7 @@ from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.rig.disks import Does, LabDisks
 from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
+from tools.rig.rounds import RoundParts
 from tools.rig.tables import DictTables
 
 T = TypeVar("T")
@@ -295,6 +296,9 @@ class Node:
         )
         for dev in self.there:
             self.devices.scanner.classify(dev)
+
+    def round_parts(self) -> RoundParts:
+        return RoundParts(self.client, self.devices, self.leases, self.disks, self.current)
 
     def reservations(self, *patterns: str) -> Reservations:
         luns = ReservedLuns(patterns, self.sysfs, ME.boot_id)

@@ -15,7 +15,6 @@ from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
-from enforcer.daemon.reconcile.neighbours import NeighbourExchange
 from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
@@ -49,28 +48,11 @@ class Round:
         (node.sysfs / "proc/diskstats").touch()
         writers = UnleasedWriters(node.devices, self.uncounted, node.disks)
         node.tell = writers.on_leases_changed
-        covered = CoveredUses(
-            node.devices, node.leases, consent, self.conflicts, self.notice, writers=writers, pools=None
-        )
-        neighbours = NeighbourExchange(
-            node.store,
-            node.devices,
-            node.current,
-            here=ME.node,
-            session=lambda: self.session,
-            cache=self.cache,
-            manager_name=str,
-            old_maps=frozenset,
-            homes=frozenset,
-            kept=None,
-            former=None,
-            initiators=None,
-            report=None,
-            mark_names=None,
-            own_uses=None,
-            peer_uses=None,
-            claimant=None,
-            comparer=None,
+        parts = node.round_parts()
+        pools, self.report = parts.older_pools(self.state, self.notice), parts.health_report()
+        covered = CoveredUses(node.devices, node.leases, consent, self.conflicts, self.notice, pools, writers)
+        neighbours = parts.neighbours(
+            lambda: self.session, self.cache, self.report, uncovered=lambda: covered.uncovered
         )
         self.reconciler = Reconciler(
             node.devices,
@@ -81,7 +63,7 @@ class Round:
             self.state,
             on_store_read=(),
             on_leases=(),
-            report=None,
+            report=parts.store_rebuild().report,
             pause=asyncio.sleep,
         )
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from lab_umount import runs
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.prepare.run import PreparationRun
 from enforcer.daemon.prepare.runs import PreparationRuns
@@ -31,8 +32,10 @@ def steps(where: Path) -> dict[str, Any]:
     async def play() -> dict[str, Any]:
         run = PreparationRun(
             [commands_for(step, {}) for step in wanted],
-            CommandRunner(failures=None),
-            PreparationRuns(where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
+            CommandRunner(failures=FailureLog(where)),
+            PreparationRuns(
+                where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=FailureLog(where))
+            ),
         )
         await run.execute()
         during, pid = runs("san.service", "log\\x2din.service", "scene.service"), int((where / "pid").read_text())
@@ -56,8 +59,10 @@ def failing(where: Path) -> dict[str, Any]:
     async def play() -> str:
         run = PreparationRun(
             [commands_for(PrepareStep(StepKind.UNIT, ("broken.service",)), {})],
-            CommandRunner(failures=None),
-            PreparationRuns(where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
+            CommandRunner(failures=FailureLog(where)),
+            PreparationRuns(
+                where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=FailureLog(where))
+            ),
         )
         await run.execute()
         return run.failure
@@ -70,7 +75,7 @@ def verbatim(where: Path) -> list[str]:
     echo = ("/usr/bin/printf", "%s\\n", *os.fsdecode((where / "words").read_bytes()).split("\n"))
 
     async def play() -> list[bytes]:
-        child = await CommandRunner(failures=None).start_interactive(echo)
-        return [(await CommandRunner(failures=None).run(echo, 60)).output, (await child.communicate())[0]]
+        child = await CommandRunner(failures=FailureLog(where)).start_interactive(echo)
+        return [(await CommandRunner(failures=FailureLog(where)).run(echo, 60)).output, (await child.communicate())[0]]
 
     return [os.fsdecode(each) for each in asyncio.run(play())]

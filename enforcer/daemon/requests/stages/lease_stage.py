@@ -51,7 +51,7 @@ class LeaseStage:
         leases: Leases,
         manager: ManagerStage,
         fencings: ManagerFencings,
-        fencer: Fencer | None,
+        fencer: Fencer,
         grant_pool: GrantPool,
     ) -> None:
         """``fencer`` switches off a blocking node, if the settings name fence agents.
@@ -166,7 +166,7 @@ class LeaseStage:
         denied = self._fencings.explain(denied)
         if not takes_over:
             denied = _explain_no_takeover(request, denied)
-        elif self._fencer is not None and request.decision.mode is not RuleMode.AUDIT:
+        elif request.decision.mode is not RuleMode.AUDIT:
             denied = self._fencer.fence_blockers(denied)
         refusal = self._refusal(request, denied)
         if (denied.blocking or denied.ends_with_session) and takes_over and (min_wait_s := agents_wait_s(request)):
@@ -188,7 +188,7 @@ class LeaseStage:
         if denied.ends_with_session:
             return "the end of the session of {}", denied.users[0].lease.holder.node
         node = denied.blocking[0].lease.holder.node if denied.blocking else "another use"
-        if self._fencer is not None and self._fencer.is_fencing_on_demand(node):
+        if self._fencer.is_fencing_on_demand(node):
             return "the fence agent of {}", node
         return "the lease that {} holds", node
 

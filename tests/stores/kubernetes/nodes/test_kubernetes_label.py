@@ -17,6 +17,7 @@ from enforcer import settings
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.kubernetes import labelling
 from enforcer.daemon.kubernetes.labelling import NodeLabeller
+from enforcer.daemon.kubernetes.own_boot import OwnBoot
 from enforcer.daemon.offline.label import unlabel
 from enforcer.install import layout, package
 from enforcer.install import unlabel as at_boot
@@ -30,6 +31,10 @@ from enforcer.util.errors import StoreUnavailable
 NODE = "/api/v1/nodes/node-1"
 SHIPPED = parse.load([layout.KUBERNETES_POLICY])
 RENAMED = Policy((replace(SHIPPED.rules[0], id="ours"),))
+
+
+def own_boot(node):
+    return OwnBoot(node.store.api, node.holder, lambda: node.session.facts is not None)
 
 
 def labelled(c):
@@ -49,7 +54,7 @@ def test_the_label_follows_the_mode_of_the_policy(kubernetes):
         register(c)
         node = await c.boot("node-1")
         policy = CurrentPolicy(SHIPPED)
-        keeps = NodeLabeller(node.store.api, "node-1", policy, pinned=True, boot=None)
+        keeps = NodeLabeller(node.store.api, "node-1", policy, pinned=True, boot=own_boot(node))
         beside_another = Policy((*as_audit_only(SHIPPED).rules, *RENAMED.rules))
         for enforcing in (SHIPPED, RENAMED, Policy()):
             for policy.now in (enforcing, as_audit_only(enforcing), enforcing, beside_another):
@@ -68,7 +73,7 @@ def test_the_label_comes_after_an_outage_and_to_a_node_that_registers_late_or_ag
 
     async def scenario(c):
         node = await c.boot("node-1")
-        keeps = NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=None)
+        keeps = NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=own_boot(node))
         for c.transport(node).fate in (away, None):
             await keeps.run_once()
         register(c)
@@ -89,7 +94,7 @@ def test_the_label_outlasts_the_daemon_only_with_the_gate(kubernetes, pinned):
         register(c)
         node = await c.boot("node-1")
         running = asyncio.create_task(
-            NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned, boot=None).run()
+            NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned, boot=own_boot(node)).run()
         )
         await until(lambda: asyncio.sleep(0, LABEL in labels(c)))
         running.cancel()

@@ -56,7 +56,14 @@ class Telling:
         async def serve() -> None:
             log = AuditLog(self.where / "audit.jsonl", Origin("node-1", "boot-1"))
             control = ControlServer(
-                self.socket, reading={}, acting={}, audit=log, group=None, news=self.news, for_peer={}, notice=None
+                self.socket,
+                reading={},
+                acting={},
+                audit=log,
+                group=None,
+                news=self.news,
+                for_peer={},
+                notice=lambda *_: None,
             )
             await control.start()
             ready.set()

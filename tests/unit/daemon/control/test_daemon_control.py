@@ -53,7 +53,7 @@ class Served:
             group=None,
             news=self.news,
             for_peer={},
-            notice=None,
+            notice=lambda *_: None,
         )
         await daemon.start()
         try:

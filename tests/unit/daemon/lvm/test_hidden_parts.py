@@ -31,7 +31,7 @@ FLAT = {
 def loads_first_part(court, monkeypatch, stack, *, whole=False):
     """The part x lies on the second LUN, and the part y on a partition of the first."""
     shared = Shared(court, monkeypatch)
-    shared.parts.maps = VolumeMaps(court.node.disks, ("vg",) * whole)
+    shared.parts.maps = VolumeMaps(court.node.disks, ("vg",) * whole, lambda _: False)
     volumes = {
         name: Volume(name, name[0] * 32, name == "top", kind, (), frozenset(parts.split()))
         for name, (kind, parts) in stack.items()

@@ -12,6 +12,7 @@ import pytest
 from lab_node import SAN, run
 from lab_waiting import LONG_S, pass_s, until
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.mounts import rule_commands
 from enforcer.daemon.mounts.rule_commands import QUEUE_COUNT, RuleCommands
@@ -42,7 +43,7 @@ class Site:
         rule = replace(SAN, on_mounted=command, on_gone=command)
         policy = CurrentPolicy(Policy(rules=(rule,)))
         return RuleCommands(
-            "node-1", policy, lambda _kind, sentence, _facts: self.failures.append(sentence), failures=None
+            "node-1", policy, lambda _kind, sentence, _facts: self.failures.append(sentence), FailureLog(self.where)
         )
 
     def lines(self, name: str = "told") -> list[str]:

@@ -15,6 +15,7 @@ from lab_node import B, run
 from lab_preparing import SOURCE, VOLUME, Site, play
 from lab_waiting import in_vain, until, wait_for
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.prepare import commands, preparation, runs, state_file
 from enforcer.daemon.prepare.commands import CommandRunner
 from enforcer.daemon.requests import callers
@@ -284,7 +285,9 @@ def test_a_step_that_is_ended_leaves_nothing_running(site: Site) -> None:
     program.chmod(0o755)
 
     async def scenario() -> None:
-        running = asyncio.create_task(CommandRunner(scopes=False, failures=None).run((str(program),), 60))
+        running = asyncio.create_task(
+            CommandRunner(scopes=False, failures=FailureLog(site.where)).run((str(program),), 60)
+        )
         await until(child.exists)
         running.cancel()
         await asyncio.wait({running})
@@ -357,9 +360,11 @@ def test_only_a_caller_with_the_privilege_to_mount_a_disk_counts(tmp_path: Path)
     assert not callers.may_mount(7, tmp_path), "of another user namespace"
 
 
-def test_a_child_of_a_step_is_known_by_its_environment() -> None:
+def test_a_child_of_a_step_is_known_by_its_environment(tmp_path: Path) -> None:
     async def scenario() -> None:
-        said = await CommandRunner(scopes=False, failures=None).run(("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10)
+        said = await CommandRunner(scopes=False, failures=FailureLog(tmp_path)).run(
+            ("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10
+        )
         assert said.code == 0
 
     run(scenario())

@@ -14,6 +14,7 @@ from lab_node import run
 from lab_preparing import WAL, WAL_SOURCE, Site, play
 from lab_waiting import until
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.prepare import run as prepare_run
 from enforcer.daemon.prepare import runs, sessions
 from enforcer.daemon.prepare.commands import CommandRunner
@@ -241,7 +242,7 @@ def test_nobody_is_logged_out_of_a_target_whose_disk_somebody_uses(
     undo = prepare_run.Undo(f"iscsi {target}", ("touch", str(logout)), 10, True)
 
     async def taken_back() -> list[str]:
-        one = prepare_run.PreparationRun((), CommandRunner(scopes=False, failures=None), site.runs)
+        one = prepare_run.PreparationRun((), CommandRunner(scopes=False, failures=FailureLog(tmp_path)), site.runs)
         one.undos = [undo]
         return await one.roll_back()
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.prepare import logins, sessions
 from enforcer.daemon.prepare.commands import CommandResult, CommandRunner
 from enforcer.daemon.prepare.run import PreparationRun
@@ -26,7 +27,7 @@ class Initiator(CommandRunner):
     """Answers as iscsiadm does, and keeps its sessions as sysfs does. ``codes``: of logins that fail."""
 
     def __init__(self, where: Path) -> None:
-        super().__init__(scopes=False, failures=None)
+        super().__init__(scopes=False, failures=FailureLog(where))
         self.where, self.codes, self.done = where, dict[str, int](), list[str]()
 
     def session(self, portal: str, state: str = "LOGGED_IN") -> None:
@@ -56,7 +57,12 @@ class Initiator(CommandRunner):
             run = PreparationRun(
                 [work],
                 self,
-                PreparationRuns(self.where, lambda *_: None, lambda _: False, commands=CommandRunner(failures=None)),
+                PreparationRuns(
+                    self.where,
+                    lambda *_: None,
+                    lambda _: False,
+                    commands=CommandRunner(failures=FailureLog(self.where)),
+                ),
             )
             await run.execute()
             assert await run.roll_back() == []

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from enforcer.audit.failures import FailureLog
 from enforcer.daemon.prepare import commands
 
 OPTION = "--expand-environment"
@@ -21,6 +22,8 @@ def test_a_systemd_run_that_can_expand_is_instructed_not_to(
     program.write_text(f'#!/bin/sh\n[ "$1" = --help ] && echo "usage {OPTION * knows}" || echo "$@"\n')
     program.chmod(0o755)
     monkeypatch.setitem(commands._ENVIRONMENT, "PATH", str(tmp_path))
-    ended = asyncio.run(commands.CommandRunner(scopes=True, failures=None).run(("/bin/true", "$HOME"), 60))
+    ended = asyncio.run(
+        commands.CommandRunner(scopes=True, failures=FailureLog(tmp_path)).run(("/bin/true", "$HOME"), 60)
+    )
     options, _, command = ended.output.decode().partition(" -- ")
     assert (f"{OPTION}=no" in options, command) == (knows, "/bin/true $HOME\n")

@@ -14,7 +14,6 @@ from lab_node import ME, run, turn
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.named_leases import leases
 from enforcer.daemon.named_leases.leases import NamedLeaseRequest, NamedLeases
-from enforcer.daemon.reconcile.store_rebuild import StoreRebuild
 from enforcer.linux.processes import process
 from enforcer.model.lease_names import resource_of
 from enforcer.node import cgroups
@@ -30,8 +29,7 @@ def restored(node, run_dir):
 
 def test_a_node_whose_list_of_names_is_damaged_does_not_report_to_a_restored_store(node, tmp_path):
     (tmp_path / NAMED).write_text("{")
-    client = LeaseClient(node.store, ME, lambda: None, multi_attached=None)
-    rebuild = StoreRebuild(client, node.devices, node.leases, restored(node, tmp_path), lambda *_: None, pools=None)
+    rebuild = node.round_parts().store_rebuild(restored(node, tmp_path))
     with pytest.raises(StoreStopped, match="is damaged"):
         run(rebuild._gather())
 

@@ -23,6 +23,7 @@ from enforcer.model.lease import NodeRecord
 from enforcer.storage.usage.scan import Usage, WritingProcess
 from enforcer.stores.conflict_board import DoubleUse
 from enforcer.util.errors import UsageError
+from tools.rig.rounds import no_mount_points
 
 MMP = ObservedMark("ext4-mmp", "node-9\x1b", "its MMP block: mounted on node-9\x1b", moves=True)
 
@@ -51,7 +52,7 @@ class Lab:
         session: Any = SimpleNamespace(left_s=lambda: None)
         conflicts: Any = SimpleNamespace(known=self.conflicts)
         own = OwnDevices(self.node.devices, self.node.leases, self.node.tables, session, ME.node)
-        verb = LayersVerb(own, self.node.store, self.view, conflicts, self.disks, places=None)
+        verb = LayersVerb(own, self.node.store, self.view, conflicts, self.disks, places=no_mount_points)
         answer: dict[str, Any] = json.loads(json.dumps(run(verb.answer(request))))
         return answer
 

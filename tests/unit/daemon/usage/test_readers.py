@@ -5,15 +5,11 @@ from __future__ import annotations
 
 import errno
 from dataclasses import replace
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from lab_court import Court, entry, mount, refuses
 from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, B, Node, run
 
-from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.reconcile.store_rebuild import StoreRebuild
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.kernel.abi import AskFlag, GuardFlag, GuardState, Op
 from enforcer.model.disks.resource import DevNum, Mode
@@ -236,15 +232,7 @@ def test_a_reader_without_a_lease_releases_a_left_over_one(court: Court, node: N
 
 
 def test_a_use_under_a_lease_of_readers_is_reported_as_a_writer(court: Court, node: Node) -> None:
-    names: Any = SimpleNamespace(held=list, uncertainty=str)
-    rebuild = StoreRebuild(
-        LeaseClient(node.store, ME, lambda: None, multi_attached=None),
-        node.devices,
-        node.leases,
-        names,
-        lambda *_: None,
-        pools=None,
-    )
+    rebuild = node.round_parts().store_rebuild()
     read(court)
     assert [lease.mode for lease in run(rebuild._gather()).uses] == [Mode.PR]
     node.leases.readers.remove(SECOND)

@@ -33,6 +33,7 @@ from enforcer.model.lease import NodeRecord
 from enforcer.policy.rules import Match, Rule, RuleMode
 from enforcer.storage.usage.scan import Usage
 from tools.rig.machine import Machine
+from tools.rig.rounds import no_mount_points
 
 SAMPLE = json.loads((Path(__file__).parents[3] / "compat/samples/stores/disks.json").read_text())
 OLD = NodeRecord(OTHER, SAMPLE["seen"]["policy"], tuple(SAMPLE["seen"]["luns"]), True)
@@ -248,7 +249,14 @@ def test_the_who_command_shows_older_nodes_and_what_is_different_behind_one_name
         session: Any = SimpleNamespace(left_s=lambda: None)
         own = OwnDevices(node.devices, node.leases, node.tables, session, ME.node)
         answer: dict[str, Any] = await WhoVerb(
-            ME, own, node.store, NoCluster(), turn.conflicts, unguarded_writers=None, places=None, state=StoreHealth()
+            ME,
+            own,
+            node.store,
+            NoCluster(),
+            turn.conflicts,
+            unguarded_writers=turn.report.unguarded_writers,
+            places=no_mount_points,
+            state=StoreHealth(),
         ).answer({})
         return select(json.loads(json.dumps(answer)), "sda") | {"nodes": answer["nodes"]}
 
