@@ -8,13 +8,13 @@ import shutil
 from lab_waiting import LONG_S
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.release import kept_leases
 from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Granted
@@ -47,7 +47,7 @@ class Host(Machine):
 
     def start(self):
         identities = Identities(self.root, memory=MapMemory(self.run_dir / "maps"))
-        self.devices = Devices(
+        self.devices = make_devices(
             self.tables,
             identities,
             policy=self.policy,

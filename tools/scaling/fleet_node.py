@@ -27,6 +27,7 @@ from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
@@ -119,7 +120,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
     """With all that these parts need. Without a state, it publishes what a daemon of 0.3.0 does."""
     tables, disks = DictTables(), Disks(site.root)
     policy = CurrentPolicy(Policy(rules=(replace(ALL, mode=mode),), defaults=Defaults(), generation=1))
-    devices = Devices(
+    devices = make_devices(
         tables,
         Identities(site.root, node=member.holder.node),
         policy=policy,

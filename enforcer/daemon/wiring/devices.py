@@ -22,6 +22,7 @@ from enforcer.daemon.judging.gate import Gate
 from enforcer.daemon.reconcile.neighbours import load_seen_luns
 from enforcer.daemon.usage.cut_recovery import CutRecovery
 from enforcer.daemon.wiring.core import Base, Core
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.kernel import abi
 from enforcer.settings import StoreKind, ViewKind
@@ -52,7 +53,7 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks) -> tu
     names = make_name_resolver(base.settings.disks.names, base.disks, base.me.node)
     memory = MapMemory(base.run_dir / "maps")
     identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps, memory=memory)
-    devices = Devices(
+    devices = make_devices(
         kernel.tables,
         identities,
         policy=base.policy,

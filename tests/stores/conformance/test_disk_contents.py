@@ -15,12 +15,12 @@ from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.record_file import ComparisonFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
 from enforcer.storage.identity.resolve import Identities
@@ -44,7 +44,7 @@ class Guest:
         Machine(root).plain("vdb", str(VDB), size=f"{SIZE // 512}\n")
         disks.heads[VDB] = labels.ext4_head(b"template", mounts=mounts)
         policy = CurrentPolicy(Policy(generation=1))
-        self.devices = devices = Devices(
+        self.devices = devices = make_devices(
             tables,
             Identities(root, node=here),
             policy=policy,

@@ -16,7 +16,6 @@ from lab_waiting import LONG_S
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks import marks
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases import leases as leases_module
 from enforcer.daemon.leases import session_liveness
@@ -27,6 +26,7 @@ from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage import counts as use_counts
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.wiring import lease_parts
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
@@ -278,7 +278,7 @@ class Node:
             refresh_names=lambda: False,
             read_all_names=lambda: None,
         )
-        self.devices = Devices(
+        self.devices = make_devices(
             self.tables,
             identities,
             policy=self.current,

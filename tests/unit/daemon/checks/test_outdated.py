@@ -13,9 +13,9 @@ from lab_node import ME, OTHER, SAN
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.outdated_remedies import describe
 from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.health import own
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId
@@ -58,7 +58,7 @@ class Standby(Machine):
     def start(self, boot_id: str = ME.boot_id) -> None:
         self.stacks = OutdatedStacks(self.root / "outdated.json", boot_id)
         policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults()))
-        self.devices = Devices(
+        self.devices = make_devices(
             self.tables,
             Identities(self.root),
             policy=policy,

@@ -16,11 +16,11 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.base.workers import WorkerPool
 from enforcer.daemon.checks import paths as path_checks
 from enforcer.daemon.checks.paths import PathChecks
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Denied, Granted
 from enforcer.policy.rules import Defaults, Policy
@@ -59,7 +59,7 @@ class Host:
     def begin(self):
         tables, identities = DictTables(), self.machine.ids()
         policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults()))
-        self.devices = Devices(
+        self.devices = make_devices(
             tables,
             identities,
             policy=policy,

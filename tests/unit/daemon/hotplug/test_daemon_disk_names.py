@@ -14,9 +14,9 @@ from lab_node import run
 from lab_waiting import until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.hotplug import disk_naming
 from enforcer.daemon.hotplug.disk_naming import DiskNaming
+from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
@@ -80,7 +80,7 @@ class Node:
         for dev in (VDB, VDC):
             self.disks.write(dev, 0, b"")
         self.names = make_name_resolver(parse(f"[disks]\ndb = 'UUID={UUID}'", "f").disks.names, self.disks, "n1")
-        self.devices = Devices(
+        self.devices = make_devices(
             self.tables,
             Identities(machine.root, node="n1", given=self.names),
             policy=CurrentPolicy(Policy()),
