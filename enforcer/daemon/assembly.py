@@ -18,8 +18,6 @@ there is. The daemon ends in this order:
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -49,7 +47,6 @@ from enforcer.daemon.reporting.command_notes import CommandNotes
 from enforcer.daemon.reporting.earlier_runs import last_record_time
 from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.requests.stages.resolver import DeviceResolver
-from enforcer.daemon.status.verbs import StatusVerb
 from enforcer.daemon.wiring import boot_hold as hold_wiring
 from enforcer.daemon.wiring import claims as claims_wiring
 from enforcer.daemon.wiring import contents as contents_wiring
@@ -122,17 +119,6 @@ async def assemble(
 
     def findings() -> list[Finding]:
         return [each for find in features.findings for each in find()]
-
-    async def status(request: Mapping[str, object]) -> Answer:
-        await hold.refresh()  # the check of the next boot reads what this writes
-        await asyncio.gather(files.refresh(), warnings.refresh())
-        asked_s = asyncio.get_running_loop().time()
-        answer = await StatusVerb(view, sections).answer(request)  # which reads the cluster manager
-        await cib.refresh(asked_s)
-        return answer
-
-    def accept() -> tuple[str, ...]:
-        return configuration.loaded.settings.findings.accept
 
     # The core.
     in_rosters = is_in_rosters(Path(start.settings.paths.run_dir))
@@ -216,6 +202,7 @@ async def assemble(
         blocker_handler,
         leasing.peer_uses,
     )
+    accept = configuration.accepted_findings
     report = health_wiring.make_report(base, core, sections, accept, findings)
     leftovers = leftovers_wiring.wire(base, core, leasing.stopper)
     rounds = rounds_wiring.wire(
@@ -270,6 +257,7 @@ async def assemble(
     blockers = BlockerFinder(
         base.me, base.store, base.store_state, devices, rounds.conflicts, leasing.peer_uses
     ).as_leases
+    status = queries_wiring.make_status_verb(view, sections, hold.refresh, files.refresh, warnings.refresh, cib.refresh)
     health = health_wiring.wire(
         base, report, accept, status=status, reload=reload.answer, blockers=blockers, places=mounted.add_mount_points
     )

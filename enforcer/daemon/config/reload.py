@@ -62,6 +62,10 @@ class DaemonConfiguration:
         self._warned = set[Problem]()
         self._warn(settings, self.first_policy)
 
+    def accepted_findings(self) -> tuple[str, ...]:
+        """Return the findings that the loaded settings accept."""
+        return self.loaded.settings.findings.accept
+
     async def reload(self, generation: int) -> Policy:
         """Read the files again, update ``access``, and return the new policy.
 
