@@ -247,7 +247,7 @@ async def assemble(
         configuration,
         base.policy,
         kernel.tables,
-        devices,
+        devices.classifier,
         core.uncounted,
         base.recorder,
         pending.settings,
@@ -255,7 +255,7 @@ async def assemble(
         rounds.read_new_disks,
     )
     blockers = BlockerFinder(
-        base.me, base.store, base.store_state, devices, rounds.conflicts, leasing.peer_uses
+        base.me, base.store, base.store_state, devices.catalogue, rounds.conflicts, leasing.peer_uses
     ).as_leases
     status = queries_wiring.make_status_verb(view, sections, hold.refresh, files.refresh, warnings.refresh, cib.refresh)
     health = health_wiring.wire(

@@ -65,7 +65,7 @@ class BlockNode:
         stage = PodStage(self.pods.find, node.devices.catalogue, flags, node.disks)
         self.writers = SharedWriters(self.pods, store.questions, node.devices.catalogue, node.leases, node.disks)
         passive = PassiveMaps(node.devices, node.current, node.disks)
-        maps = DriverMapStage(self.pods, passive, node.devices, node.leases, node.disks)
+        maps = DriverMapStage(self.pods, passive, node.devices.catalogue, node.leases, node.disks)
         self.court = Court(
             node,
             pods=replace(NO_PODS, recognise=stage.recognise, share=stage.share, join=self.writers.join, load=maps.load),

@@ -6,20 +6,20 @@ It is not yet known whether other nodes see them.
 
 from __future__ import annotations
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 
 
 class NewLuns:
     """A LUN is new until a whole round has begun and ended with it."""
 
-    def __init__(self, devices: Devices) -> None:
+    def __init__(self, devices: Catalogue) -> None:
         self._devices = devices
         self._in_round: tuple[int, frozenset[str]] = (-1, frozenset())
         self.settled = frozenset[str]()
 
     async def on_round_start(self, _now: object) -> None:
-        if self._in_round[0] != self._devices.catalogue.changes:
-            self._in_round = self._devices.catalogue.changes, self._present()
+        if self._in_round[0] != self._devices.changes:
+            self._in_round = self._devices.changes, self._present()
 
     async def on_round_end(self, _leases: object) -> None:
         self.settled = self._in_round[1]

@@ -15,7 +15,7 @@ from enforcer.daemon.config import last_policy
 from enforcer.daemon.config.backends import make_access
 from enforcer.daemon.config.files import LoadedConfig, policy_stamp
 from enforcer.daemon.config.policies import configure_fstypes, load_first_policy
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.classifier import Classifier
 from enforcer.daemon.reporting.recorder import AuditRecorder
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.kernel.tables import Tables
@@ -129,7 +129,7 @@ class Reloader:
         configuration: DaemonConfiguration,
         policy: CurrentPolicy,
         tables: Tables,
-        devices: Devices,
+        classifier: Classifier,
         uncounted: UncountedUses,
         recorder: AuditRecorder,
         pending: Callable[[], list[dict[str, object]]],
@@ -142,7 +142,7 @@ class Reloader:
         """
         self._pending, self._prepare, self._read_new_disks = pending, prepare, read_new_disks
         self._configuration, self._policy, self._tables = configuration, policy, tables
-        self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
+        self._classifier, self._uncounted, self._recorder = classifier, uncounted, recorder
         self._lock = asyncio.Lock()
         self._background = set[asyncio.Task[None]]()
 
@@ -161,10 +161,10 @@ class Reloader:
                 raise
             await self._prepare()
             self._policy.now = policy
-            disks_wait = self._devices.classifier.block_uncompared()
+            disks_wait = self._classifier.block_uncompared()
             configure_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
-            await self._devices.classifier.reclassify()
+            await self._classifier.reclassify()
             if disks_wait:
                 await self._read_new_disks()
             self._uncounted.request_scan()

@@ -10,7 +10,7 @@ from pathlib import Path
 from enforcer.boot.fstab.check import SiteSettings, early_uses, needs_lease, unreadable_finding
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.base.ticks import tick
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.health.dump_target import leased_targets
 from enforcer.daemon.reporting.check_results import CheckResults
@@ -32,7 +32,7 @@ class Forecast:
         self,
         root: Path,
         site: SiteSettings,
-        devices: Devices,
+        devices: Catalogue,
         policy: CurrentPolicy,
         certificates: Callable[[], Iterable[Finding]],
     ) -> None:

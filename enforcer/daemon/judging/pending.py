@@ -17,7 +17,6 @@ from concurrent.futures import Future
 from typing import Protocol
 
 from enforcer.daemon.judging.deadline_judge import DeadlineJudge
-from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import AskEntry, Request
 from enforcer.daemon.requests.stages.self_test import is_self_test
@@ -57,11 +56,11 @@ class PendingRequests:
         self,
         tables: Tables,
         judge: DeadlineJudge,
-        leases: Leases,
+        end_permit: Callable[[int], None],
         recorder: VerdictRecorder,
         answer: Callable[[int, bytes], None],
     ) -> None:
-        self._tables, self._judge, self._leases = tables, judge, leases
+        self._tables, self._judge, self._end_permit = tables, judge, end_permit
         self._recorder, self._answer = recorder, answer
         self._by_key: dict[tuple[object, ...], Request] = {}
         self._by_read: dict[int, Request] = {}
@@ -216,7 +215,7 @@ class PendingRequests:
 
     def _record(self, request: Request, intent: Intent, verdict: Verdict) -> Future[bool] | None:
         if request.entry.op is abi.Op.FILE_OPEN:
-            self._leases.taking.end_permit(request.number)  # the file is counted since before it was asked for
+            self._end_permit(request.number)  # the file is counted since before it was asked for
         return self._recorder.record_verdict(intent, verdict, request.caller_start_ticks, request.prefetched)
 
     async def _watch_interrupted(self, request: Request, left_ns: int) -> None:
@@ -238,7 +237,7 @@ class PendingRequests:
         if self._by_key.pop(request.entry.key, None) is None:
             return
         request.interrupted_ns = None
-        self._leases.taking.end_permit(request.number)
+        self._end_permit(request.number)
         if not request.recorded:
             intent = request.intent if request.verdict else request.unresolved_intent  # the stages are still at work
             self._record(request, intent, self._judge.caller_gone_verdict(request))

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests.request import GO_ON, Request
@@ -29,7 +29,9 @@ from enforcer.util.errors import StoreUnavailable
 class DriverMapStage:
     """Lets passive maps load. Any other table goes on to the exclusive lease."""
 
-    def __init__(self, pods: PodLookup, maps: PassiveMaps, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
+    def __init__(
+        self, pods: PodLookup, maps: PassiveMaps, devices: Catalogue, leases: Leases, disks: DiskAccess
+    ) -> None:
         self._pods = pods
         self._maps = maps
         self._devices = devices
@@ -65,6 +67,6 @@ class DriverMapStage:
         known = self._devices.known.get(dev)
         if known is None or not known.guarding.guarded or known.device.resources != disk.resources:
             return False
-        stack = (known.device, *self._devices.catalogue.above(dev))
+        stack = (known.device, *self._devices.above(dev))
         used = (each for each in stack if each.in_use or self._leases.uses.seems_used(each.dev))
         return all(map(self._leases.is_covered, used))

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.audit.record import MAX_RESOURCES, event_id
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import Device, DevNum, UseKind
@@ -42,7 +42,7 @@ class MountNotes:
     """
 
     def __init__(
-        self, devices: Devices, root: Path, boot_id: str, notice: Callable[[str, str, Mapping[str, object]], None]
+        self, devices: Catalogue, root: Path, boot_id: str, notice: Callable[[str, str, Mapping[str, object]], None]
     ) -> None:
         self._devices, self._root, self._boot_id, self._notice = devices, root, boot_id, notice
         self._permits: dict[int, Intent] = {}

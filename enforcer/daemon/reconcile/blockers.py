@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.conflicts import ConflictTracker
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.store_health import StoreHealth
@@ -34,7 +34,7 @@ class BlockerFinder:
         me: Holder,
         store: LeaseStore,
         state: StoreHealth,
-        devices: Devices,
+        devices: Catalogue,
         conflicts: ConflictTracker,
         uses: PeerUses,
     ) -> None:
@@ -72,7 +72,7 @@ class BlockerFinder:
         return await self._store.as_peers(records) if isinstance(self._store, EstimatesAbsences) else records
 
     def _is_enforced(self, resource: ResourceId) -> bool:
-        guardings = (self._devices.known[dev].guarding for dev in self._devices.catalogue.overlapping(resource))
+        guardings = (self._devices.known[dev].guarding for dev in self._devices.overlapping(resource))
         return is_pool(resource.lun) or any(each.guarded and not each.audit for each in guardings)
 
 

@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Collection, Mapping
 
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import describe_error
 from enforcer.daemon.status.readers import READ_S, LayerReader
@@ -23,7 +23,9 @@ from enforcer.util.errors import EnforcerError, UsageError
 class KeysVerb:
     """Handler of the verb ``reservations``. It changes nothing, and no takeover waits for it."""
 
-    def __init__(self, devices: Devices, reservations: Reservations, store: LeaseStore, inspector: LayerReader) -> None:
+    def __init__(
+        self, devices: Catalogue, reservations: Reservations, store: LeaseStore, inspector: LayerReader
+    ) -> None:
         self._devices, self._reservations, self._store, self._inspector = devices, reservations, store, inspector
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
@@ -43,7 +45,7 @@ class KeysVerb:
         return {"reservations": [each for each in described if each["type"] or each["keys"]]}
 
     async def _describe_lun(self, lun: str, members: Collection[RosterMember], nodes: Collection[str]) -> Answer:
-        paths = [each.dev for each in self._devices.catalogue.non_volumes_on(lun) if not each.below]
+        paths = [each.dev for each in self._devices.non_volumes_on(lun) if not each.below]
         try:
             report, unread = await self._inspector.read_reservation(paths), ""
         except OSError as error:

@@ -40,7 +40,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[ManagedResourc
     node = HoldSettings(
         start.root, base.run_dir, SiteSettings.from_settings(settings), whole, settings.store.device, places
     )
-    new_luns = NewLuns(core.devices)
+    new_luns = NewLuns(core.devices.catalogue)
     updater = HoldUpdater(
         node,
         core.devices,

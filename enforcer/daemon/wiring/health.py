@@ -43,7 +43,7 @@ def wire_warnings(base: Base, core: Core, store: Callable[[], StoreSettings]) ->
     forecast = Forecast(
         base.start.root,
         SiteSettings.from_settings(base.settings),
-        core.devices,
+        core.devices.catalogue,
         base.policy,
         lambda: expiry_findings(store()),
     )

@@ -157,7 +157,7 @@ async def wired(
     release_notices = ReleaseNotices(devices, leases, volumes.wishes)
     in_time = DeadlineJudge(with_pools, preparation, policy, devices.catalogue, base.store.name, core.leases.is_covered)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
-    requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
+    requests = PendingRequests(tables, in_time, leases.taking.end_permit, recorder, kernel.answer)
     event_handler = KernelEventHandler(
         devices,
         leases,

@@ -51,7 +51,7 @@ def wire(base: Base, core: Core) -> KubernetesFeature:
     claims = ClaimNotes(pods.pending_volumes, store.add_facts, leases)
     refused = RefusedPods(pods.pending_volumes, store.leases, partial(events.on_verdict, by_path=False))
     writers = SharedWriters(pods, store.questions, devices.catalogue, leases, base.disks)
-    maps = DriverMapStage(pods, PassiveMaps(devices, base.policy, base.disks), devices, leases, base.disks)
+    maps = DriverMapStage(pods, PassiveMaps(devices, base.policy, base.disks), devices.catalogue, leases, base.disks)
     boot = OwnBoot(store.api, base.me, lambda: read_session(base.run_dir)[0] is not None)
     labeller = NodeLabeller(store.api, base.me.node, base.policy, pinned=base.start.pinned, boot=boot)
     leases.terms_for_existing_use = stage.terms_for_existing_use

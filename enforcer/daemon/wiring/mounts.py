@@ -29,7 +29,7 @@ def wire(base: Base, core: Core) -> MountsFeature:
     memory = MountMemory(base.run_dir / "mounts.json", base.me.boot_id)
     commands = RuleCommands(base.me.node, base.policy, base.recorder.notice, FailureLog(base.run_dir))
     root = base.start.root
-    notes = MountNotes(core.devices, root, base.me.boot_id, base.recorder.notice)
+    notes = MountNotes(core.devices.catalogue, root, base.me.boot_id, base.recorder.notice)
     own = MountTracker(
         core.devices,
         core.tables,

@@ -58,7 +58,7 @@ def wired(
             reading={
                 "who": who.answer,
                 "layers": LayersVerb(own, base.store, core.view, conflicts, inspector, places).answer,
-                "reservations": KeysVerb(core.devices, core.reservations, base.store, inspector).answer,
+                "reservations": KeysVerb(core.devices.catalogue, core.reservations, base.store, inspector).answer,
             },
             status=(
                 partial(sections.daemon_section, base.me, base.policy, core.devices, audit_only=base.start.audit_only),

@@ -82,9 +82,8 @@ class Kernel:
         )
         judge = DeadlineJudge(stages, nothing, policy, devices, "etcd", leased=lambda _: False)
         tables: Any = SimpleNamespace(asks=self.table)
-        leases: Any = SimpleNamespace(taking=SimpleNamespace(end_permit=self.over.append))
         recorder: Any = SimpleNamespace(prefetch_caller=self.began_to_read.append, record_verdict=self.record)
-        self.requests = PendingRequests(tables, judge, leases, recorder, self.answer)
+        self.requests = PendingRequests(tables, judge, self.over.append, recorder, self.answer)
 
     async def find(self, _request: Request) -> Verdict:
         self.judged += 1

@@ -40,7 +40,9 @@ def maps(court, node, monkeypatch):
     (node.sysfs / "proc/self/mountinfo").touch()
     monkeypatch.setattr(dmtable, "with_map_identity", lambda _disks, told: replace(court.table, targets=told.targets))
     made = PassiveMaps(node.devices, node.current, node.disks)
-    stage = DriverMapStage(SimpleNamespace(has_unbound_shared_block=waits), made, node.devices, node.leases, node.disks)
+    stage = DriverMapStage(
+        SimpleNamespace(has_unbound_shared_block=waits), made, node.devices.catalogue, node.leases, node.disks
+    )
     court.pods = replace(NO_PODS, load=stage.load)
     court.table = PLAIN
     return made
@@ -95,7 +97,9 @@ def test_a_map_in_use_gets_a_new_table_under_its_lease(court, node, maps):
 
 def test_a_table_on_a_leased_disk_does_not_wait_for_a_silent_api_server(court, node, maps, monkeypatch):
     silent = SimpleNamespace(has_unbound_shared_block=lambda _: asyncio.Event().wait())
-    court.pods = replace(NO_PODS, load=DriverMapStage(silent, maps, node.devices, node.leases, node.disks).load)
+    court.pods = replace(
+        NO_PODS, load=DriverMapStage(silent, maps, node.devices.catalogue, node.leases, node.disks).load
+    )
     monkeypatch.setattr(driver_maps, "FIND_S", 0)
     run(node.take(node.there[SECOND]))
     assert court.judge(TABLE)[1].token

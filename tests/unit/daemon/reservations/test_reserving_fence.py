@@ -214,7 +214,7 @@ async def test_a_fencing_that_cannot_be_done_says_why(world):
 async def keys(node, **request):
     """The type, and for each key its node, role, and whether it is foreign, is registered and holds."""
     with closing(LayerReader(node.name, node.disks)) as looking:
-        told = await KeysVerb(node.devices, node.reservations, store_of(node), looking).answer(request)
+        told = await KeysVerb(node.devices.catalogue, node.reservations, store_of(node), looking).answer(request)
     fields = ("node", "role", "foreign", "registered", "holds")
     return [(lun["type"], [tuple(map(key.get, fields)) for key in lun["keys"]]) for lun in told["reservations"]]
 
