@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 from enforcer.linux.processes import run
 from enforcer.model.default_paths import DETACHED
@@ -31,7 +32,7 @@ def run_helper(settings: Settings) -> str:
     """
     try:
         done = run.run([sys.executable, "-I", "-m", "enforcer.daemon._gate_gone", settings.file], _HELPER_TIMEOUT_S)
-    except (OSError, run.TimeoutExpired) as error:
+    except (OSError, TimeoutExpired) as error:
         return str(error)
     return (done.stderr.decode(errors="replace").strip()[-500:] or "its helper has failed") if done.returncode else ""
 

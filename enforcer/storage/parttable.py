@@ -12,6 +12,7 @@ from __future__ import annotations
 import shlex
 
 from enforcer.model.disks.resource import Device, DevNum
+from enforcer.model.disks.volumes import map_name
 from enforcer.storage import dmtable, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import names
@@ -91,8 +92,3 @@ def update_command(disk: Device, piece: str = "") -> str:
     whole = map_name(disk)
     between = piece.removeprefix(whole).rstrip("0123456789") if whole and piece.startswith(whole) else ""
     return shlex.join(["kpartx", "-u", *(["-p", between] if between else []), disk.path])
-
-
-def map_name(device: Device) -> str:
-    """Return the name that device-mapper has for a device, or ""."""
-    return next((alias.removeprefix("dm:") for alias in device.aliases if alias.startswith("dm:")), "")

@@ -8,10 +8,9 @@ import shlex
 from collections.abc import Sequence
 
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import volume_name
+from enforcer.model.disks.volumes import map_name, volume_name
 from enforcer.storage.identity import names
 from enforcer.storage.lvm.tables import is_internal
-from enforcer.storage.usage.running_stacks import map_name
 
 CommandWords = tuple[str, ...]
 DEACTIVATE = ("lvchange", "-y", "-an")

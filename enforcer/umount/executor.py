@@ -13,8 +13,9 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from subprocess import TimeoutExpired
 
-from enforcer.linux.processes.run import TimeoutExpired, run_without_kill
+from enforcer.linux.processes.run import run_without_kill
 from enforcer.linux.processes.trusted_programs import PREPARING
 from enforcer.storage import mounts
 from enforcer.storage.mounts import Mount

@@ -13,14 +13,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, ResourceSet
-from enforcer.model.disks.volumes import volume_name
+from enforcer.model.disks.volumes import map_name, volume_name
 from enforcer.storage import dmtable, mounts, stack_commands, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import names
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.mounts import Mount
 from enforcer.storage.stack_commands import CommandWords
-from enforcer.storage.usage.running_stacks import device_path, find_stacked_driver, map_name
+from enforcer.storage.usage.running_stacks import device_path, find_stacked_driver
 from enforcer.umount.planner import MountSnapshot, describe_use
 from enforcer.umount.release_planner import ZfsPool, name_of
 from enforcer.umount.units import mount_unit

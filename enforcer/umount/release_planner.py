@@ -14,11 +14,11 @@ from typing import NamedTuple, Protocol
 from urllib.parse import unquote
 
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, ResourceSet
-from enforcer.model.disks.volumes import is_volume, volume_name
+from enforcer.model.disks.volumes import is_volume, map_name, volume_name
 from enforcer.storage import stack_commands
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.stack_commands import DEACTIVATE, CommandWords, lvchange_name
-from enforcer.storage.usage.running_stacks import device_path, map_name
+from enforcer.storage.usage.running_stacks import device_path
 from enforcer.umount.plan import ReleasePlan, UmountStep
 
 

@@ -33,7 +33,6 @@ daemon.reconcile daemon.boot_hold daemon.homes daemon.standby daemon.leftovers d
 daemon.wiring daemon install cli boot chart
 """
 RANK = {folder: rank for rank, folder in enumerate(["", *ORDER.split()])}
-BACKWARDS = {("daemon/requests/callers.py", "daemon.prepare")}
 FOR_SETTINGS = (  # the keeper loads them
     *("linux", "settings", "policy.document", "policy.fields", "util.redact"),
     *("model.deadlines", "model.findings", "model.guarantee", "model.places"),
@@ -86,7 +85,7 @@ def wrong_imports(file: Path) -> Iterator[str]:
         if first == "enforcer":
             folder = folder_of(*names)
             first = folder.partition(".")[0]
-            if RANK[folder] > RANK[own] and (str(path), folder) not in BACKWARDS:
+            if RANK[folder] > RANK[own]:
                 yield f"{own} may not import {module}"
             if part == "settings" and not ".".join(names).startswith(FOR_SETTINGS):
                 yield f"settings imports little, and not {module}"

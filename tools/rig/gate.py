@@ -48,7 +48,7 @@ class FakeGate:
 
     @asynccontextmanager
     async def in_force(self) -> AsyncIterator[Gate]:
-        """For ``assembly.put_together``."""
+        """For ``assembly.assemble``."""
         self._try("load")
         try:
             yield cast(Gate, self)

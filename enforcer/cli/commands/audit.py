@@ -89,7 +89,7 @@ def _reparse_boot_value(options: Namespace) -> None:
 
     Raises UsageError.
     """
-    word = getattr(options, "boot", None)
+    word = options.boot
     if not word or word == "all":
         return
     from enforcer.cli.viewer.boots import BOOT_PATTERN

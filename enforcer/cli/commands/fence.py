@@ -34,12 +34,7 @@ def run(options: Namespace, output: Output) -> int:
     if not options.boot_id:
         hint = _boot_id_hint(client, options)
         raise UsageError("--boot-id is missing: say which boot of the node has ended", hint=hint)
-    if (
-        sys.stdin is not None
-        and sys.stdin.isatty()
-        and sys.stdout.isatty()
-        and not (options.json or getattr(options, "yes", False))
-    ):
+    if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty() and not (options.json or options.yes):
         from enforcer.cli import fence_question
 
         fence_question.ask(client, options.node, options.boot_id, output)

@@ -17,12 +17,13 @@ from argparse import Namespace
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 from enforcer import __version__, settings
 from enforcer.cli.redaction import Redactor
 from enforcer.cli.report_parts import publishable
 from enforcer.frontend.output import Output
-from enforcer.linux.processes.run import TimeoutExpired, run_without_kill
+from enforcer.linux.processes.run import run_without_kill
 from enforcer.util.errors import EnforcerError, Exit
 from enforcer.util.escape import for_terminal
 from enforcer.util.redact import LEFT_OUT

@@ -34,7 +34,7 @@ To lift that limit, let this machine log in to the storage array itself."""
 
 def run(options: Namespace, output: Output) -> int:
     """Test or clear a LUN. It fails if the LUN is in use or unfit for reservations, or if keys stay."""
-    if getattr(options, "action", "") == "clear":
+    if options.action == "clear":
         return _clear(options, output)
     device = find_among(options.device, mappings(ControlClient(options.socket).ask("who"), "devices"))
     data = ControlClient(options.socket, timeout=TEST_TIMEOUT_S).ask(

@@ -197,7 +197,7 @@ def resolved_filter(options: Namespace, logs: SelectedLogs, wanted: RecordFilter
 
     That reads the logs twice, so pipes become files.
     """
-    text = getattr(options, "boot", None)
+    text = options.boot
     by_boot = text not in (None, "all")
     places = [mask for mask in options.device or () if mask.startswith("/") and not mask.startswith("/dev/")]
     pipes = [at for at, path in enumerate(logs.paths) if exists(path) and is_pipe(path)]

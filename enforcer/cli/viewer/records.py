@@ -63,10 +63,7 @@ def _print(output: Output, lines: Iterable[str]) -> None:
     output.line("\n".join(lines), flush=True)
 
 
-# Released.
-def merged(
-    logs: SelectedLogs, wanted: RecordFilter, last: int | None, *, rotated: bool = True
-) -> Iterator[AuditRecord]:
+def merged(logs: SelectedLogs, wanted: RecordFilter, last: int | None) -> Iterator[AuditRecord]:
     """Return the wanted records by time, or the ``last`` of them.
 
     Rotated files are always read. Raises EnforcerError.

@@ -21,11 +21,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
-from enforcer.cluster.pacemaker.pacemaker_xml import boolean_attribute as _truth
+from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput, boolean_attribute, required_attribute
 from enforcer.cluster.pacemaker.pacemaker_xml import child as _child
 from enforcer.cluster.pacemaker.pacemaker_xml import parse as _parse
-from enforcer.cluster.pacemaker.pacemaker_xml import required_attribute as _word
 from enforcer.cluster.view import FencingEvent
 
 ACTIVE_ROLES = frozenset({"Started", "Promoted", "Unpromoted", "Master", "Slave"})
@@ -109,15 +107,15 @@ def read_state(text: bytes) -> ClusterState:
         raise UnreadableOutput("crm_mon could not read which fencings there were")
     summary = _child(root, "summary")
     controller, options = _child(summary, "current_dc"), _child(summary, "cluster_options")
-    if not _truth(controller, "present"):
+    if not boolean_attribute(controller, "present"):
         raise UnreadableOutput("no designated controller is elected")
     members = tuple(_member(node) for node in _child(root, "nodes").findall("node"))
     if not members:
         raise UnreadableOutput("crm_mon names no node")
     return ClusterState(
-        _truth(controller, "with_quorum"),
+        boolean_attribute(controller, "with_quorum"),
         _fencing_enabled(options),
-        _truth(options, "maintenance-mode"),
+        boolean_attribute(options, "maintenance-mode"),
         members,
         tuple(_instances(_child(root, "resources"), cloned=False)),
         tuple(_fencings(root, {member.name for member in members if member.online})),
@@ -139,7 +137,7 @@ def _state_of_pacemakerd(root: ElementTree.Element) -> str:
 
 def _fencing_enabled(options: ElementTree.Element) -> bool:
     keys = ("fencing-enabled", "stonith-enabled")
-    values = [_truth(options, key) for key in keys if options.get(key) is not None]
+    values = [boolean_attribute(options, key) for key in keys if options.get(key) is not None]
     if not values:
         raise UnreadableOutput(f"<{options.tag}> does not say whether fencing is enabled")
     return all(values)
@@ -147,15 +145,15 @@ def _fencing_enabled(options: ElementTree.Element) -> bool:
 
 def _member(node: ElementTree.Element) -> PacemakerNode:
     return PacemakerNode(
-        _word(node, "name"),
-        _word(node, "id"),
-        online=_truth(node, "online"),
-        standby=_truth(node, "standby"),
-        maintenance=_truth(node, "maintenance"),
-        pending=_truth(node, "pending"),
-        unclean=_truth(node, "unclean"),
-        expected_up=_truth(node, "expected_up"),
-        leaving=_truth(node, "shutdown"),
+        required_attribute(node, "name"),
+        required_attribute(node, "id"),
+        online=boolean_attribute(node, "online"),
+        standby=boolean_attribute(node, "standby"),
+        maintenance=boolean_attribute(node, "maintenance"),
+        pending=boolean_attribute(node, "pending"),
+        unclean=boolean_attribute(node, "unclean"),
+        expected_up=boolean_attribute(node, "expected_up"),
+        leaving=boolean_attribute(node, "shutdown"),
         inside=node.get("id_as_resource") or "",
     )
 
@@ -166,12 +164,14 @@ def _instances(parent: ElementTree.Element, *, cloned: bool) -> Iterator[Resourc
         if child.tag != "resource":
             yield from _instances(child, cloned=cloned or child.tag in ("clone", "bundle"))
             continue
-        role = _word(child, "role")
+        role = required_attribute(child, "role")
         if role not in ROLES:
-            raise UnreadableOutput(f"{_word(child, 'id')} is in the role {role}, of which nothing is known")
-        nodes = tuple(_word(node, "name") for node in child.findall("node"))
-        managed, failed, blocked = (_truth(child, flag) for flag in ("managed", "failed", "blocked"))
-        name = re.sub(r":[0-9]+$", "", _word(child, "id"))  # an instance of a clone whose instances differ
+            raise UnreadableOutput(
+                f"{required_attribute(child, 'id')} is in the role {role}, of which nothing is known"
+            )
+        nodes = tuple(required_attribute(node, "name") for node in child.findall("node"))
+        managed, failed, blocked = (boolean_attribute(child, flag) for flag in ("managed", "failed", "blocked"))
+        name = re.sub(r":[0-9]+$", "", required_attribute(child, "id"))  # an instance of a clone whose instances differ
         yield ResourceInstance(name, role, managed, failed, blocked, nodes, cloned)
 
 
@@ -181,7 +181,11 @@ def _fencings(root: ElementTree.Element, online: Collection[str]) -> Iterator[Fe
     To unfence a node ("on") silences nobody.
     """
     for event in root.iter("fence_event"):
-        target, action, status = _word(event, "target"), _word(event, "action"), _word(event, "status")
+        target, action, status = (
+            required_attribute(event, "target"),
+            required_attribute(event, "action"),
+            required_attribute(event, "status"),
+        )
         if action == "on" or status == "failed":
             continue
         at_s = parse_time(event.get("completed") or "")

@@ -13,9 +13,9 @@ from collections.abc import Collection, Iterable, Iterator
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.outdated_stacks import OutdatedLayer
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import volume_name
+from enforcer.model.disks.volumes import map_name, volume_name
 from enforcer.storage.stack_commands import format_command, is_array, lvchange_name, stop_cache_command, stop_command
-from enforcer.storage.usage.running_stacks import RunningStack, RunningStackKind, map_name
+from enforcer.storage.usage.running_stacks import RunningStack, RunningStackKind
 
 _RESET_COMMAND = "echo b > /proc/sysrq-trigger"
 

@@ -24,7 +24,7 @@ from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.guard_leases import covers
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
-from enforcer.model.disks.volumes import volume_name
+from enforcer.model.disks.volumes import map_name, volume_name
 from enforcer.storage import caches, parttable, paths
 from enforcer.storage.caches import PartitionTableDigest
 from enforcer.storage.commands.access import require_access
@@ -188,7 +188,7 @@ class PartitionTables:
                 by or disk, f"{part.name} is not", in_kernel, table, may_have_grown=True
             )
             if problem:
-                update = parttable.update_command(disk, parttable.map_name(part))
+                update = parttable.update_command(disk, map_name(part))
                 misplaced = Misplaced(f"{problem} ({update})")
                 misplaced.update = update
                 return misplaced

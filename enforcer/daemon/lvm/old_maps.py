@@ -25,7 +25,7 @@ from enforcer.daemon.lvm.comparison import fits, is_behind
 from enforcer.daemon.lvm.groups import GroupReader, GroupSnapshot
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import has_volume_extents
+from enforcer.model.disks.volumes import has_volume_extents, map_name
 from enforcer.model.lease import Denied, LeaseStatus
 from enforcer.storage import parttable
 from enforcer.storage.identity import names
@@ -147,7 +147,7 @@ class OldMaps:
         for part in (known[dev].device for dev in seen.disks if dev in known):
             is_short = any(uuid == seen.disks[part.dev] and end * 512 > part.size_bytes for uuid, end in ends)
             if is_short and part.start and part.below and part.below[0] in known:
-                commands.append(parttable.update_command(known[part.below[0]].device, parttable.map_name(part)))
+                commands.append(parttable.update_command(known[part.below[0]].device, map_name(part)))
         return list(dict.fromkeys(commands))
 
     async def run(self) -> None:

@@ -20,12 +20,11 @@ from typing import NamedTuple
 
 from enforcer.audit.failures import FailureLog
 from enforcer.linux.processes import process, run_async
-from enforcer.linux.processes.trusted_programs import PREPARING
+from enforcer.linux.processes.trusted_programs import PREPARING, SCOPE
 from enforcer.util.escape import for_terminal, from_bytes
 from enforcer.util.redact import only_program
 
 Argv = tuple[str, ...]
-SCOPE = "enforcer-prepare-"  # how the names of the scopes begin
 _ENVIRONMENT = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "LC_ALL": "C.UTF-8",

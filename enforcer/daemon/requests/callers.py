@@ -12,12 +12,11 @@ import re
 from functools import lru_cache
 from pathlib import Path
 
-from enforcer.daemon.prepare.commands import SCOPE
 from enforcer.kernel import abi
 from enforcer.kernel.tables import start_ticks
 from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.processes import process
-from enforcer.linux.processes.trusted_programs import PREPARING
+from enforcer.linux.processes.trusted_programs import PREPARING, SCOPE
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Caller
 from enforcer.util.escape import for_terminal, from_bytes

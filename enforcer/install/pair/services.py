@@ -8,6 +8,7 @@ import re
 import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from subprocess import TimeoutExpired
 
 from enforcer.install import _sanlock_name, units
 from enforcer.install.pair import watchdogs
@@ -36,7 +37,7 @@ def run_command(command: Sequence[str]) -> tuple[int, str]:
         code, output = run.run_without_kill(command, TIMEOUT_S, env={**os.environ, "PATH": path}, keep=1 << 16)
     except OSError as error:
         return 127, f"{command[0]}: {error.strerror}"
-    except run.TimeoutExpired:
+    except TimeoutExpired:
         return 124, f"it has not ended within {TIMEOUT_S:.0f} s"
     return code, output.decode(errors="backslashreplace").strip()
 

@@ -9,8 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Mapping, Sequence
-from subprocess import DEVNULL
-from subprocess import TimeoutExpired as TimeoutExpired
+from subprocess import DEVNULL, TimeoutExpired
 
 from enforcer.linux.descriptors import memfd_create
 from enforcer.linux.processes import priority

@@ -9,6 +9,7 @@ from pathlib import Path
 
 PREPARING = "ENFORCER_PREPARING"  # in the environment of a step, and of all that it starts: no rule has steps for those
 PREPARED_FOR = "ENFORCER_PREPARED_FOR"  # in the environment of mount(8): the ``enforcer mount`` that has it prepared
+SCOPE = "enforcer-prepare-"  # how the names of the scopes of steps begin
 
 
 def untrusted_reason(program: str) -> str:

@@ -48,6 +48,11 @@ def is_on_volumes(device: Device) -> bool:
     return any(map(is_volume, device.resources))
 
 
+def map_name(device: Device) -> str:
+    """Return the name of a map, or "" for another device."""
+    return next((alias[3:] for alias in device.aliases if alias.startswith("dm:")), "")
+
+
 def volume_name(device: Device) -> str:
     """Return GROUP/VOLUME, or "" for another device."""
     return next((alias[3:] for alias in device.aliases if alias.startswith("lv:")), "")

@@ -13,8 +13,9 @@ import errno
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from subprocess import TimeoutExpired
 
-from enforcer.linux.processes.run import TimeoutExpired, run
+from enforcer.linux.processes.run import run
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.nodes import devname, number_of
 from enforcer.util.errors import EnforcerError

@@ -6,8 +6,9 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
+from subprocess import TimeoutExpired
 
-from enforcer.linux.processes.run import TimeoutExpired, run
+from enforcer.linux.processes.run import run
 from enforcer.storage.guests.qemu import QEMU
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal, from_bytes

@@ -16,7 +16,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import volume_name
+from enforcer.model.disks.volumes import map_name, volume_name
 from enforcer.storage import dmtable, mounts, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.filesystems.clusterfs import is_mounted_shared
@@ -135,11 +135,6 @@ def zfs_pools(disks: DiskAccess, imported: Mapping[bytes, ZfsConfig]) -> list[Ru
                 )
             )
     return found
-
-
-def map_name(device: Device) -> str:
-    """Return the name of a map, or "" for another device."""
-    return next((alias[3:] for alias in device.aliases if alias.startswith("dm:")), "")
 
 
 def device_path(device: Device) -> str:

@@ -32,8 +32,7 @@ from enforcer.stores.claims import AbsenceTimes, NodeLiveness
 from enforcer.stores.conflict_board import DoubleUse, HasConflicts
 from enforcer.stores.contact import ContactTracker
 from enforcer.stores.etcd.clean_releases import LunCleanReleases
-from enforcer.stores.etcd.conflict_board import current_conflicts
-from enforcer.stores.etcd.conflict_board import read_conflict_record as read_uses
+from enforcer.stores.etcd.conflict_board import current_conflicts, read_conflict_record
 from enforcer.stores.etcd.connection.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, get, get_prefix
 from enforcer.stores.etcd.connection.client import EtcdRefused, Json
 from enforcer.stores.etcd.lun_records import LunCopies, LunRecords
@@ -318,7 +317,7 @@ class SnapshotReader:
         damaged = {}
         for pair in pairs:
             try:
-                read_uses(self._layout, pair)
+                read_conflict_record(self._layout, pair)
                 self._conflicts[pair.key] = pair
             except StoreUnavailable:
                 damaged[self._placeholder_holder(self._layout.conflicts, pair).node] = pair.key

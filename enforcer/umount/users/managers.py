@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from subprocess import TimeoutExpired
 from typing import TYPE_CHECKING
 
-from enforcer.linux.processes.run import TimeoutExpired, run
+from enforcer.linux.processes.run import run
 from enforcer.linux.systemd import SystemdBus
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.identity.names import lvm_names
@@ -128,11 +129,11 @@ def configured(ask: Ask) -> tuple[ManagedResource, ...]:
     """Read the resources of the Pacemaker that runs here. Raises EnforcerError."""
     from enforcer.cluster.pacemaker.pacemaker import CONFIGURATION
     from enforcer.cluster.pacemaker.pacemaker_configuration import read_configuration
-    from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput as NoConfiguration
+    from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput
 
     try:
         return read_configuration(ask(CONFIGURATION)).managed
-    except NoConfiguration as error:
+    except UnreadableOutput as error:
         raise EnforcerError(str(error)) from None
 
 

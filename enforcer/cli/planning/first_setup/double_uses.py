@@ -102,8 +102,8 @@ def _idle_stop_commands(
 
     The list is empty if the stack is in use, or if there are no such commands.
     """
+    from enforcer.model.disks.volumes import map_name
     from enforcer.storage.lvm.tables import is_internal
-    from enforcer.storage.usage.running_stacks import map_name
 
     volumes = {each.dev: each for each in node.devices if volume_name(each)}
     within = {dev for each in stack for dev in (each.dev, *each.below) if dev in volumes}

@@ -12,8 +12,7 @@ from functools import cached_property
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.model.disks.volumes import is_volume, volume_name
-from enforcer.storage.usage.running_stacks import map_name
+from enforcer.model.disks.volumes import is_volume, map_name, volume_name
 from enforcer.stores.conflict_board import DoubleUse
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
+from subprocess import TimeoutExpired
 from typing import Any
 
 import pytest
@@ -36,7 +37,7 @@ def test_exit_code_and_output_come_back_unchanged() -> None:
 
 
 def test_a_late_command_is_killed() -> None:
-    with pytest.raises(run.TimeoutExpired):
+    with pytest.raises(TimeoutExpired):
         run.run(("sleep", "600"), 0.01)
     children: list[asyncio.subprocess.Process] = []
     with pytest.raises(TimeoutError):
@@ -46,7 +47,7 @@ def test_a_late_command_is_killed() -> None:
 
 def test_a_late_command_that_must_not_be_interrupted_goes_on_and_may_print(tmp_path: Path) -> None:
     script = 'until [ -e "$0/go" ]; do sleep 0.01; done; echo late && touch "$0/done"'
-    with pytest.raises(run.TimeoutExpired):
+    with pytest.raises(TimeoutExpired):
         run.run_without_kill(("sh", "-c", script, str(tmp_path)), 0.01, env=os.environ, keep=1)
     (tmp_path / "go").touch()
     wait_for((tmp_path / "done").exists)

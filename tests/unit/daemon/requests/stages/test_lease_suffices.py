@@ -14,8 +14,7 @@ from lab_node import OTHER, SAN, SECOND, A, B, run
 from enforcer.cluster.pacemaker import pacemaker
 from enforcer.cluster.pacemaker.corosync import Votes
 from enforcer.cluster.pacemaker.pacemaker_caller import PacemakerCaller
-from enforcer.cluster.view import ResolvedDevice as Place
-from enforcer.cluster.view import UseQuery
+from enforcer.cluster.view import ResolvedDevice, UseQuery
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.daemon.requests.stages import lease_mode
 from enforcer.model.disks.resource import Mode
@@ -44,7 +43,7 @@ class Cluster:
         self.disk.content, self.store.name = lambda _: bytes(len(PV)), "etcd"
         self.members = [("here", 1, "true"), (OTHER.node, 2, "true")]
         self.votes, self.caller, self.reads = WHOLE, PacemakerCaller("fs", "start", pid=7), 0
-        self.view = court.view = pacemaker_view(lambda _: Place(SECOND, (B,)), lease_store=True)
+        self.view = court.view = pacemaker_view(lambda _: ResolvedDevice(SECOND, (B,)), lease_store=True)
         monkeypatch.setattr(self.view._corosync, "votes", self._votes)
         monkeypatch.setattr(pacemaker, "identify_caller", lambda _tid: self.caller)
         monkeypatch.setattr(pacemaker, "_output", self._output)
