@@ -59,7 +59,7 @@ class AuditLog:
         origin: Origin,
         *,
         group: int | None = None,
-        journal: Journal | None = None,
+        journal: Journal,
         capacity: int = 4096,
     ) -> None:
         self._path = path
@@ -121,8 +121,7 @@ class AuditLog:
         """Return the counts of written and lost records since the start."""
         with self._lock:
             counts = dict(self._counts)
-        if self._journal:
-            counts.update(journal_sent=self._journal.sent, journal_lost=self._journal.lost)
+        counts.update(journal_sent=self._journal.sent, journal_lost=self._journal.lost)
         return counts
 
     def close(self, timeout: float = 5.0) -> bool:
@@ -156,8 +155,7 @@ class AuditLog:
         if self._lost:
             self._ensure_writable()
         self._close_file()
-        if self._journal:
-            self._journal.close()
+        self._journal.close()
 
     def _wait_for_burst(self) -> None:
         """Wait for more records of a burst before the next is written."""
@@ -256,7 +254,7 @@ class AuditLog:
         return self._tail.prev
 
     def _publish(self, record: Mapping[str, object], line_digest: str) -> None:
-        if self._journal and record.get("effect") != Effect.PERMIT:  # most records are permits, and no news
+        if record.get("effect") != Effect.PERMIT:  # most records are permits, and no news
             view = AuditRecord.from_json(record)
             self._journal.send(fields(view, describe_record(view), line_digest))
         with self._lock:

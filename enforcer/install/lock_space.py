@@ -15,6 +15,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -130,7 +131,9 @@ class LockSpaces:
         A disk that cannot be read proves nothing, and raises EnforcerError.
         """
         try:
-            return self._in_time.call(space.device, partial(read, RecordArea(space.device, space.name)))
+            return self._in_time.call(
+                space.device, partial(read, RecordArea(space.device, space.name, timed_access=nullcontext))
+            )
         except (EnforcerError, TimeoutError) as error:
             if not isinstance(error, TimeoutError) and not isinstance(error.__context__, OSError):
                 return None

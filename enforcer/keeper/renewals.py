@@ -16,6 +16,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import replace
 
 from enforcer.settings import StoreSettings
@@ -60,7 +61,11 @@ async def follow(
     ``joined`` receives the io_timeout by which sanlock renews, or 0 before the first renewal.
     """
     space = LockSpace(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
-    area, daemon, renewals = RecordArea(store.device, store.cluster), SanlockDaemon(socket), SanlockRenewals()
+    area, daemon, renewals = (
+        RecordArea(store.device, store.cluster, timed_access=nullcontext),
+        SanlockDaemon(socket),
+        SanlockRenewals(),
+    )
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="renewals")
     loop, last_problem = asyncio.get_running_loop(), ""
     try:

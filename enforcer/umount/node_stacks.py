@@ -74,7 +74,7 @@ class NodeStacks:
 
     @cached_property
     def devices(self) -> Mapping[DevNum, Device]:
-        luns, identities = {each.lun for each in self.leased.all}, Identities(self._root)
+        luns, identities = {each.lun for each in self.leased.all}, Identities.of_hardware(self._root)
         near = {x.dev: x for x in self._snapshot.devices if any(each.lun in luns for each in x.resources)}
         present = (each for each in near.values() if os.access(sysfs.link_of(self._root, each.dev), os.F_OK))
         return {each.dev: replace(each, below=identities.below(each.dev)) for each in present}

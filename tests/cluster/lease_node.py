@@ -17,6 +17,7 @@ from pathlib import Path
 
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.model.disks.resource import ResourceId
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
@@ -58,7 +59,7 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
     """Until ``signal_file`` exists, it only keeps its session and watches the fencings."""
     me = Holder(socket.gethostname(), str(uuid.uuid4()), "session")
     client = EtcdClient([url])
-    session = EtcdSession(client, CLUSTER, me, ttl_s=TTL_S)
+    session = EtcdSession(client, CLUSTER, me, ttl_s=TTL_S, tiers=FencingTiers(), former_names=())
     await opened(session)
     store = make_etcd_store(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
     view = pacemaker_view(lambda path: None, lease_store=True, power_agents=["fence_lab"])

@@ -104,7 +104,7 @@ def read_files(root: Path) -> Any:
         "starting": lost.read_starting(run, 4711),
         "removals": read_removals(run),
         "map": MapMemory(run / "maps").recall(multipath_map(root)),
-        "withheld paths": sorted(MapPaths(Mock(), Mock(), run, Mock()).withheld),
+        "withheld paths": sorted(MapPaths(Mock(), Mock(), run, Mock(), notice=Mock()).withheld),
         "flags taken back": [str(call.args[1]) for call in disks.ask.await_args_list],
         "killed": lock.killed(run),
         "multipathd was refused": (run / multipathd.DUE_FILE).exists(),

@@ -72,7 +72,7 @@ def read_files(root: Path) -> Any:
     notes = KeyNotes(run_dir, root / "state")
     said = {
         "keys": [[lun, notes.read(lun)] for lun in sorted(notes.luns)],
-        "withheld keys": sorted(MapPaths(Mock(), Mock(), run_dir, Mock())._keys.items()),
+        "withheld keys": sorted(MapPaths(Mock(), Mock(), run_dir, Mock(), notice=Mock())._keys.items()),
         "dead map": [DEAD_MAP in DeadMaps(run_dir / "dead-maps", Mock(return_value=now)) for now in ("17", "18")],
         "mounted on host": sorted(
             LeftoverMounts(Mock(), Mock(), Mock(), Mock(), run_dir / "mounted-on-host")._host_mounted

@@ -390,7 +390,9 @@ def test_the_highest_tokens_are_remembered(version: Version, tmp_path: Path) -> 
     assert tokens.known[""] > 0
 
     async def scenario() -> None:
-        store = ExternalStore(Holder("node-1", "b", "s"), "c1", tmp_path, path=str(tmp_path / "nobody"))
+        store = ExternalStore(
+            Holder("node-1", "b", "s"), "c1", tmp_path, path=str(tmp_path / "nobody"), former_names=()
+        )
         await store.open()
         answer = await store.acquire(frozenset({Claim(ResourceId("wwn-0x5000c500a"))}), {}, budget_s=LONG_S)
         assert isinstance(answer, Denied) and "the store forgot" in answer.reason
@@ -417,7 +419,7 @@ def test_a_peer_of_0_2_receives_the_same_lines_and_is_understood(schema: int, tm
     async def scenario() -> object:
         me, path = Holder("node-1", "boot-of-node-1", "s1"), str(tmp_path / "peer.sock")
         async with await asyncio.start_unix_server(peer, path):
-            store = ExternalStore(me, "test", tmp_path, path=path, schema=schema)
+            store = ExternalStore(me, "test", tmp_path, path=path, schema=schema, former_names=())
             try:
                 return await V0_2.program.conversation(store)
             finally:

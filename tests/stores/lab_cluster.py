@@ -23,6 +23,7 @@ from lab_sanlock import Disk
 from lab_waiting import LONG_S
 
 from enforcer.model.disks.resource import Mode
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Denied, Granted, Guarantee, Holder
 from enforcer.node import former_names as node_former_names
 from enforcer.settings import StoreSettings
@@ -212,7 +213,9 @@ class Cluster:
             client = client or (
                 EtcdAccess(self.access) if self.access else EtcdClient([str(self.where)], per_try_s=10.0)
             )
-            live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s, former_names=former_names)
+            live = EtcdSession(
+                client, self.cluster, holder, ttl_s=self.ttl_s, former_names=former_names, tiers=FencingTiers()
+            )
             await live.open()
             store = make_etcd_store(
                 client,

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 import uuid
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -47,7 +48,7 @@ class Disk:
             create(Path(self.device))
         os.truncate(self.device, BODIES_AT + 2 * HOSTS * BODY_BYTES)
         await SanlockDaemon(self.hosts.host(1).socket).format(self.space(1), LOCK, LOCK_AT, budget_s=10)
-        area = RecordArea(self.device, self.name)
+        area = RecordArea(self.device, self.name, timed_access=nullcontext)
         await asyncio.to_thread(area.format, SanlockRecords().dump(), FIRST_TOKEN, HOSTS, BODY_BYTES)
         for number in range(1, self.ahead + 1):
             self.joined.add(number)

@@ -20,7 +20,7 @@ from enforcer.audit.read.following import follow
 from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.reader import ALL
 from enforcer.audit.record import Origin, notice
-from enforcer.audit.writer import AuditLog
+from tools.rig.audit import lab_audit_log
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 WEEK_S = 7 * 86400
@@ -258,7 +258,7 @@ def test_the_witness_is_held_against_packed_files_too(node: Node, tmp_path: Path
 def run_daemon(node: Node) -> None:
     """The real writer adds one record, and none at its end, as after a crash."""
     origin = Origin(node.name, PERMIT["boot_id"])
-    log = AuditLog(node.log, origin)
+    log = lab_audit_log(node.log, origin)
     log.submit(notice(origin, "start", "enforcerd has started"))
     assert log.close(60)
 

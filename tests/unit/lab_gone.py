@@ -46,7 +46,7 @@ class Host(Machine):
         self.process(1, "systemd", 1)
 
     def start(self):
-        identities = Identities(self.root, memory=MapMemory(self.run_dir / "maps"))
+        identities = Identities(self.root, memory=MapMemory(self.run_dir / "maps"), given=None, volumes=None)
         self.devices = make_devices(
             self.tables,
             identities,

@@ -139,7 +139,7 @@ class Floor:
         """Read what another node or the array can have changed. A group's text only if its header names a new one."""
         with self._disks.opened(disk, os.O_RDONLY | os.O_DIRECT) as whole:
             scsi_in(whole, _INQUIRY, 252)
-            DiskMedium(whole).reserve_in(PersistentReserveIn.READ_RESERVATION)
+            DiskMedium(whole, passed_through=lambda: False).reserve_in(PersistentReserveIn.READ_RESERVATION)
             whole.ioctl(BLKFLSBUF)
             head = whole.read(0, HEAD_BYTES)
             for start, size in (label.metadata_areas(head) or [])[:1]:  # LVM puts the first header at 4 KiB

@@ -64,7 +64,7 @@ class Machine:
         return DevNum.parse((self.dirs[name] / "dev").read_text().strip())
 
     def ids(self) -> Identities:
-        return Identities(self.root)
+        return Identities.of_hardware(self.root)
 
     def write(self, path: Path | str, data: str | bytes) -> None:
         path = self.root / path

@@ -30,6 +30,7 @@ from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import ResourceId, UseKind
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
 from enforcer.policy.rules import Defaults, Match, Policy, Rule, RuleMode
 from enforcer.storage.identity.resolve import Identities
@@ -87,7 +88,9 @@ class Member(Node):
     def __init__(self, site: Site, name: str) -> None:
         self.holder = Holder(name, name.rjust(36, "0"), name.rjust(32, "0"))
         self.client = CountingClient(site.endpoints, node=name, per_try_s=WITHIN_S)
-        self.session = EtcdSession(self.client, site.cluster, self.holder, ttl_s=TTL_S)
+        self.session = EtcdSession(
+            self.client, site.cluster, self.holder, ttl_s=TTL_S, tiers=FencingTiers(), former_names=()
+        )
         self.store = make_etcd_store(
             self.client, site.cluster, self.holder, session=lambda: self.session.facts, ttl_s=float(TTL_S)
         )
@@ -122,7 +125,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
     policy = CurrentPolicy(Policy(rules=(replace(ALL, mode=mode),), defaults=Defaults(), generation=1))
     devices = make_devices(
         tables,
-        Identities(site.root, node=member.holder.node),
+        Identities.of_hardware(site.root, node=member.holder.node),
         policy=policy,
         system=lambda **_: SystemDevices({}),
         deadline=True,

@@ -62,9 +62,9 @@ async def _etcd(url: str, cluster: str, run_dir: Path, stack: AsyncExitStack) ->
     stack.enter_context(mock.patch.object(joining, "ROUND_S", 0.0))  # no other daemon will answer
     client = EtcdClient([url], per_try_s=WITHIN_S)
     stack.push_async_callback(client.close)
-    theirs = EtcdSession(client, cluster, _OTHER, ttl_s=TTL_S)
+    theirs = EtcdSession(client, cluster, _OTHER, ttl_s=TTL_S, tiers=FencingTiers(), former_names=())
     await theirs.open()
-    ours = EtcdSession(client, cluster, holder("node-1", run_dir), ttl_s=TTL_S, tiers=_TIERS)
+    ours = EtcdSession(client, cluster, holder("node-1", run_dir), ttl_s=TTL_S, tiers=_TIERS, former_names=())
     write_session(run_dir, await ours.open(), "", _TIERS)
     other = make_etcd_store(client, cluster, _OTHER, session=lambda: theirs.facts, ttl_s=TTL_S)
     return Joined({"kind": "etcd", "cluster": cluster, "endpoints": [url], "ttl": f"{TTL_S}s"}, other)
@@ -75,7 +75,7 @@ async def etcd_peer(joined: Joined, number: int, stack: AsyncExitStack) -> EtcdS
     client = EtcdClient(cast(list[str], joined.settings["endpoints"]), per_try_s=WITHIN_S)
     stack.push_async_callback(client.close)
     cluster, who = str(joined.settings["cluster"]), Holder(f"node-{number}", f"boot-{number}", f"session-{number}")
-    session = EtcdSession(client, cluster, who, ttl_s=TTL_S)
+    session = EtcdSession(client, cluster, who, ttl_s=TTL_S, tiers=FencingTiers(), former_names=())
     await session.open()
     return make_etcd_store(client, cluster, who, session=lambda: session.facts, ttl_s=TTL_S)
 

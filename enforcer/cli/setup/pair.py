@@ -12,6 +12,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -193,7 +194,7 @@ def _plan(device: str, options: Namespace, current: Settings, services: PairServ
 
     io_timeout_s = _io_timeout_s(options, current)
     wanted = settings_file.pair_values(device, options.host_id, options.reserve, io_timeout_s)
-    file, area = Path(settings.DEFAULT_PATH), RecordArea(device, current.store.cluster)
+    file, area = Path(settings.DEFAULT_PATH), RecordArea(device, current.store.cluster, timed_access=nullcontext)
     before = current.store.kind is StoreKind.SANLOCK
     blank = disk.is_blank(area, current.node.name, options.host_id, joined_before=before)
     nodes, leases = ([], ()) if blank else disk.read_nodes_and_leases(area)

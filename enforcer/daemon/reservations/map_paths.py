@@ -58,7 +58,7 @@ class MapPaths:
         run_dir: Path,
         used: Callable[[DevNum], bool],
         *,
-        notice: Callable[[str, str], None] = lambda *_: None,
+        notice: Callable[[str, str], None],
     ) -> None:
         self._notice = notice
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by LUN: no path is offered while it is taken out

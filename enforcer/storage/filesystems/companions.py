@@ -344,7 +344,7 @@ def _uppermost(search: _CompanionSearch, members: dict[DevNum, superblocks.Btrfs
     """
     if len(members) < 2:
         return set(members)
-    identities = Identities(search.disks.root)
+    identities = Identities.of_hardware(search.disks.root)
     covered: set[DevNum] = set()
     for dev, each in members.items():
         for lower in identities.below(dev):

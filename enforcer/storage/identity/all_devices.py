@@ -21,7 +21,7 @@ def all_devices(root: Path, settings: Settings) -> tuple[Device, ...]:
     paths = settings.paths
     keep = [paths.state_dir, paths.run_dir, paths.log_dir, settings.store.device]
     names = make_name_resolver(settings.disks.names, DiskAccess(root=root), node)
-    identities = Identities(root, node=node, given=names)
+    identities = Identities(root, node=node, given=names, volumes=None, memory=None)
     if settings.store.kind is not StoreKind.SQLITE:
         identities.names.by_content = content_names.read(paths.state_dir)
     try:

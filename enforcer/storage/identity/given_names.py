@@ -73,7 +73,7 @@ def make_name_resolver(given: Mapping[str, GivenName], disks: DiskAccess, node: 
 
     Returns None if no name was given, so that nothing is read.
     """
-    return GivenNameResolver(given, disks, Identities(disks.root, node=node).resolve) if given else None
+    return GivenNameResolver(given, disks, Identities.of_hardware(disks.root, node=node).resolve) if given else None
 
 
 class GivenNameResolver:

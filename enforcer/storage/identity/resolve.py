@@ -89,9 +89,9 @@ class Identities:
         *,
         node: str = "",
         system: Mapping[DevNum, str] | None = None,
-        given: hardware.GivenNames | None = None,
-        volumes: VolumeMaps | None = None,
-        memory: MapMemory | None = None,
+        given: hardware.GivenNames | None,
+        volumes: VolumeMaps | None,
+        memory: MapMemory | None,
     ) -> None:
         """Set up a resolver for the sysfs below ``root``.
 
@@ -104,6 +104,11 @@ class Identities:
         self.system: Mapping[DevNum, str] = system or {}
         self.names, self._has_given_names = DiskNames(root, self.node, given), given is not None
         self.passive: Callable[[str, DevNum], bool] = lambda *_: False  # the map of this name only carries that device
+
+    @classmethod
+    def of_hardware(cls, root: Path = Path("/"), *, node: str = "") -> Identities:
+        """Return a resolver that knows only what the hardware reports: no given names, extents or remembered maps."""
+        return cls(root, node=node, given=None, volumes=None, memory=None)
 
     def devices(self) -> tuple[DevNum, ...]:
         """Return the number of every current block device.

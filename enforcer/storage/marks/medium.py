@@ -41,7 +41,7 @@ class Medium(Protocol):
 class DiskMedium:
     """A block device, open for reading."""
 
-    def __init__(self, disk: OpenDisk, passed_through: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, disk: OpenDisk, passed_through: Callable[[], bool]) -> None:
         """Wrap an open disk. ``passed_through()`` is True if a hypervisor is its initiator."""
         self._disk = disk
         self._passed_through = passed_through

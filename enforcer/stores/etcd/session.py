@@ -57,8 +57,8 @@ class EtcdSession:
         holder: Holder,
         *,
         ttl_s: int,
-        tiers: FencingTiers | None = None,
-        former_names: tuple[str, ...] = (),
+        tiers: FencingTiers,
+        former_names: tuple[str, ...],
     ) -> None:
         """Prepare a session.
 
@@ -74,7 +74,7 @@ class EtcdSession:
         self.counts = BootCounts(self._etcd, self._layout)
         self._warned_boots: set[str] = set()  # the earlier boots that the log has named
         self._ttl_s = ttl_s
-        self._tiers = tiers or FencingTiers()
+        self._tiers = tiers
         self._renewed_ns = 0
         self._unused_lease = 0  # the id of a TTL lease with which no session has been opened yet
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 
 from enforcer.stores.sanlock import records as sanlock_records
 from enforcer.stores.sanlock.area import LOCK, LOCK_AT, RecordArea
@@ -23,7 +24,7 @@ async def initialise_area(device: str, cluster: str, io_timeout_s: int, socket: 
     An area of ours is recreated only if every host has left it and nobody holds a lease. Its first token is the time in
     milliseconds, so that tokens go on growing.
     """
-    area = RecordArea(device, cluster)
+    area = RecordArea(device, cluster, timed_access=nullcontext)
     blocker, ours = area.format_blocker()
     if not blocker and ours and (leases := sanlock_records.load(area.read().body).leases):
         blocker = f"holds {counted(len(leases), 'lease')}, the first of {leases[0].holder.node} on {leases[0].resource}"

@@ -17,6 +17,7 @@ from test_fenced_peers import Machine as WholeMachine
 from test_peer_states import stack  # noqa: F401, a fixture
 
 from enforcer.model.disks.resource import ResourceId
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.node import machine
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
@@ -51,7 +52,7 @@ class Boot:
         found = machine.Machine(Holder("node-1", boot_id, "s"), place, place)
         found.record_boot()
         self.me, self.place, self.client = found.holder, place, EtcdClient([url], per_try_s=10)
-        self.session = EtcdSession(self.client, cluster, self.me, ttl_s=600)
+        self.session = EtcdSession(self.client, cluster, self.me, ttl_s=600, tiers=FencingTiers(), former_names=())
         self.store = make_etcd_store(self.client, cluster, self.me, session=lambda: self.session.facts, ttl_s=600)
 
     async def gets_the_disk(self) -> bool:

@@ -46,7 +46,7 @@ class Guest:
         policy = CurrentPolicy(Policy(generation=1))
         self.devices = devices = make_devices(
             tables,
-            Identities(root, node=here),
+            Identities.of_hardware(root, node=here),
             policy=policy,
             system=lambda **_: SystemDevices({}),
             deadline=True,

@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -195,7 +195,7 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     two.ask("typed", "policy", "reload")
     become_healthy(one, two)
     if cluster.disk is not None:
-        area = RecordArea(cluster.disk.device, cluster.disk.name)
+        area = RecordArea(cluster.disk.device, cluster.disk.name, timed_access=nullcontext)
         written = area.read().sequence
         time.sleep(1)  # three rounds
         assert area.read().sequence == written, "quiet nodes take no step"

@@ -16,6 +16,7 @@ from lab_late import kept_back
 
 from enforcer.linux.files import file_lock
 from enforcer.model.disks.resource import ResourceId
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
 from enforcer.stores.etcd import joining, rebuild, verifying_client
 from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
@@ -59,7 +60,7 @@ class Node(lab_asking.Node):
             VerifyingClient(EtcdClient([server.url], per_try_s=10), server.workdir / name, "san", name, grants=grants)
             for grants in (False, True)
         )
-        session = EtcdSession(keeper, "san", me, ttl_s=3600)
+        session = EtcdSession(keeper, "san", me, ttl_s=3600, tiers=FencingTiers(), former_names=())
         return cls(me, make_etcd_store(daemon, "san", me, session=lambda: session.facts, ttl_s=3600), session)
 
     async def round(self) -> str:

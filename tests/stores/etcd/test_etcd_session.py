@@ -11,6 +11,7 @@ from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Proxy
 
 from enforcer.model.deadlines import margin_s
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.stores.etcd import session as etcd_session
 from enforcer.stores.etcd.connection.client import EtcdClient
@@ -21,7 +22,12 @@ from enforcer.util.errors import BadConfiguration, LeaseLost, StoreUnavailable
 
 def session(c: Cluster, boot: str, run: str, *, ttl_s: int = 30, url: str = "") -> EtcdSession:
     return EtcdSession(
-        EtcdClient([url or str(c.where)], per_try_s=30.0), c.cluster, Holder("node-1", boot, run), ttl_s=ttl_s
+        EtcdClient([url or str(c.where)], per_try_s=30.0),
+        c.cluster,
+        Holder("node-1", boot, run),
+        ttl_s=ttl_s,
+        tiers=FencingTiers(),
+        former_names=(),
     )
 
 

@@ -19,6 +19,7 @@ from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
+from enforcer.model.guarantee import FencingTiers
 from enforcer.node.identity import holder, write_session
 from enforcer.stores.etcd import joining
 from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
@@ -51,7 +52,9 @@ class Daemon:
         (where / "enforcer.toml").write_text(daemon.SETTINGS.replace("node-1", where.name).format(where=where) + store)
         client = EtcdClient([cluster.where], per_try_s=30)
         stack.push_async_callback(client.close)
-        session = EtcdSession(client, cluster.cluster, holder(where.name, where / "run"), ttl_s=600)
+        session = EtcdSession(
+            client, cluster.cluster, holder(where.name, where / "run"), ttl_s=600, tiers=FencingTiers(), former_names=()
+        )
         write_session(where / "run", await session.open())
         gate = AskingGate()
         gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=session.deadline_ns))

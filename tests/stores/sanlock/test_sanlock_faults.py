@@ -10,6 +10,7 @@ import signal
 import threading
 import time
 from collections import Counter
+from contextlib import nullcontext
 
 import pytest
 from lab_cluster import until
@@ -162,7 +163,7 @@ def test_a_stall_of_both_hosts_in_a_write_evicts_nobody_and_ends_no_daemon(pair,
 
 def test_both_hosts_get_leases_again_after_a_late_write_of_the_leader(pair):
     async def scenario(one, two):
-        lands, area = threading.Event(), RecordArea(pair.disk.device(2), "c")
+        lands, area = threading.Event(), RecordArea(pair.disk.device(2), "c", timed_access=nullcontext)
         assert await gets(two, "first")
         pair.once(lambda access: access.data and access.at == LOCK_AT, lambda: lands.wait(60))
         assert not await gets(one, "late")
@@ -178,7 +179,7 @@ def test_both_hosts_get_leases_again_after_a_late_write_of_the_leader(pair):
 
 def test_a_torn_repair_leaves_the_good_copy_and_a_retrying_standby_writes_nothing(pair):
     async def scenario(one, two):
-        area = RecordArea(pair.disk.device(2), "c")
+        area = RecordArea(pair.disk.device(2), "c", timed_access=nullcontext)
         for copy in (0, 1):
             assert await gets(one, f"lun-{copy}")
             good = area.read()

@@ -8,6 +8,7 @@ import errno
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -63,7 +64,7 @@ class Node:
 
     def is_in(self) -> bool:
         """As the other nodes see it on the disk."""
-        return bool(RecordArea(self.disk.device, self.disk.name).deltas()[1].timestamp)
+        return bool(RecordArea(self.disk.device, self.disk.name, timed_access=nullcontext).deltas()[1].timestamp)
 
     def enforcerd_runs(self) -> bool:
         return (self.place / "enforcerd").read_text() == "active\n"

@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -102,11 +103,11 @@ def one(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 
 def first_token(disk: Disk) -> int:
-    return RecordArea(disk.device, disk.name).read().geometry.first_token
+    return RecordArea(disk.device, disk.name, timed_access=nullcontext).read().geometry.first_token
 
 
 def is_blank(disk: Disk) -> bool:
-    return RecordArea(disk.device, disk.name).format_blocker() == ("", False)
+    return RecordArea(disk.device, disk.name, timed_access=nullcontext).format_blocker() == ("", False)
 
 
 def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: Node, monkeypatch) -> None:
@@ -230,7 +231,9 @@ def test_the_io_timeout_reaches_the_disk_the_settings_and_the_other_node(disk: D
     assert "over 15 s can be evicted" in said and "--io-timeout 5s\n" in said
     assert one.set_up(1, "--yes").code == Exit.OK
     assert (
-        settings.load(one.file).store.io_timeout_s == RecordArea(disk.device, disk.name).deltas()[2].io_timeout_s == 5
+        settings.load(one.file).store.io_timeout_s
+        == RecordArea(disk.device, disk.name, timed_access=nullcontext).deltas()[2].io_timeout_s
+        == 5
     )
 
 

@@ -8,6 +8,7 @@ import gzip
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 from lab_asking import play
@@ -53,7 +54,7 @@ def unpack(version: Version, place: Path) -> str:
 @each_version
 def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> None:
     program, before = version.program, version.answers["records"]["sanlock"]
-    records = load(RecordArea(unpack(version, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(version, tmp_path), "c1", timed_access=nullcontext).read().body)
     assert [program.lease(lease) for lease in records.leases] == [said.partition(": ")[2] for said in before["leases"]]
     assert [program.holder(entry.holder) for entry in records.nodes.values()] == [
         said.partition(",")[0] for said in before["nodes"] if ", True" in said
@@ -63,7 +64,7 @@ def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> Non
 
 
 def test_the_mark_of_a_move_is_read(tmp_path: Path) -> None:
-    records = load(RecordArea(unpack(V0_6, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(V0_6, tmp_path), "c1", timed_access=nullcontext).read().body)
     moved = [entry.holder.node for entry in records.nodes.values() if MOVED in entry.luns]
     assert moved == V0_6.answers["records"]["sanlock"]["moved"] != []
 
@@ -71,7 +72,7 @@ def test_the_mark_of_a_move_is_read(tmp_path: Path) -> None:
 @since_0_2b
 def test_rosters_and_clean_releases_are_what_they_were(version: Version, tmp_path: Path) -> None:
     before = version.answers["records"]["sanlock"]["rosters"]
-    records = load(RecordArea(unpack(version, tmp_path), "c1").read().body)
+    records = load(RecordArea(unpack(version, tmp_path), "c1", timed_access=nullcontext).read().body)
     assert still(version.program.plain(records.rosters), before) == before != {}
     assert records.clean_releases == (version.program.CLEAN,)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import signal
 import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,7 @@ def test_only_a_change_that_changes_something_takes_a_step_and_only_one(pair) ->
     async def scenario(cluster: Cluster) -> None:
         rosters, area = (
             (await cluster.boot("node-1")).store.rosters(),
-            RecordArea(cluster.disk.device, cluster.disk.name),
+            RecordArea(cluster.disk.device, cluster.disk.name, timed_access=nullcontext),
         )
         member, before = RosterMember("node-1", "boot-of-node-1", 1, RosterRole.IDLE), area.leader().lver
         for _ in range(2):

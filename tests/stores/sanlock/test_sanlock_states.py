@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -35,7 +36,7 @@ async def tell(*stores: SanlockStore) -> None:
 
 def test_states_yield_to_all_else_and_return(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        area = RecordArea(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name, timed_access=nullcontext)
 
         async def fill(to_bytes: int) -> None:
             await two.publish(frozenset({"x"}), "p")
@@ -71,7 +72,7 @@ def test_a_state_is_small_and_ends_when_its_host_joins_again(sanlock_hosts: Sanl
     volumes = LunGuard(GuardLevel.OFF, tuple(((f"volume-{n:032}",), GuardLevel.ENFORCE) for n in range(40)))
 
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
-        area = RecordArea(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name, timed_access=nullcontext)
         await two.publish(entries(two.holder.boot_id, a=volumes), "p")
         told = [each for each in load(area.read().body).nodes["node-2"].luns if each.startswith("about-disk:")]
         assert 0 < len(json.dumps(told)) <= 1024

@@ -8,6 +8,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -245,7 +246,7 @@ def test_nothing_is_written_under_a_lease_that_was_given_away_nor_for_a_caller_w
 ) -> None:
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         await must_take(one, "a")
-        area = RecordArea(disk.device, disk.name)
+        area = RecordArea(disk.device, disk.name, timed_access=nullcontext)
         mine = area.leader()
         await must_take(two, "b")
         before = keep(disk, HEAD_AT, disk_end() - HEAD_AT)

@@ -33,7 +33,7 @@ def name(machine: Machine, image: Path, known_by: str) -> str:
     disks = LabDisks(machine.root)
     disks.load(VDB, image)
     given = make_name_resolver(parse(f"[disks]\ndb = '{known_by}'", "f").disks.names, disks, "n1")
-    identities = Identities(machine.root, node="n1", given=given)
+    identities = Identities(machine.root, node="n1", given=given, volumes=None, memory=None)
     identities.read_all_names()
     return str(identities.resolve(VDB).resources[0])
 

@@ -13,7 +13,6 @@ import pytest
 from enforcer.audit import inbox
 from enforcer.audit.read.verify import verify
 from enforcer.audit.record import Origin, notice
-from enforcer.audit.writer import AuditLog
 from enforcer.daemon.base import lock
 from enforcer.daemon.control import server as control
 from enforcer.daemon.control.events import EventPublisher
@@ -22,6 +21,7 @@ from enforcer.daemon.reporting.earlier_runs import EventNumbers, last_record_tim
 from enforcer.frontend.command_log import record
 from enforcer.linux.processes import login
 from enforcer.settings import Settings
+from tools.rig.audit import lab_audit_log
 
 ORIGIN = Origin("node-1", "boot")
 
@@ -60,7 +60,7 @@ def test_no_command_writes_beside_a_daemon_that_does_not_listen_yet(settings, tm
 @pytest.mark.parametrize("older", [False, True])
 def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(settings, tmp_path, older, monkeypatch):
     async def daemon():
-        log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
+        log = lab_audit_log(tmp_path / "audit.jsonl", ORIGIN)
         verbs = {} if older else {inbox.VERB: CommandNotes(tmp_path, log).import_notes}
         server = control.ControlServer(
             tmp_path / "control.sock",

@@ -26,8 +26,8 @@ from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.reader import ALL, last
 from enforcer.audit.read.verify import Verification, verify
 from enforcer.audit.read.view import AuditRecord
-from enforcer.audit.writer import AuditLog
 from enforcer.util.escape import to_json
+from tools.rig.audit import lab_audit_log
 
 Disk = Callable[[int, bytes], int]
 
@@ -38,7 +38,7 @@ def path(tmp_path: Path) -> Path:
 
 
 def fill(path: Path, count: int = 5, **options: int) -> None:
-    log = AuditLog(path, ORIGIN, **options)
+    log = lab_audit_log(path, ORIGIN, **options)
     for number in range(1, count + 1):
         log.submit(record(REFUSED, intent(number)))
     assert log.close(LONG_S)
@@ -118,7 +118,7 @@ def test_the_end_of_the_chain_is_found_without_reading_a_long_log(path: Path) ->
 
 
 def test_the_chain_goes_on_over_a_rotation(path: Path) -> None:
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.submit(record(REFUSED))
     wait_for(lambda: log.counters()["written"] == 1)
     path.rename(path.with_name("audit.jsonl.1"))
@@ -132,7 +132,7 @@ def test_the_chain_goes_on_over_a_rotation(path: Path) -> None:
 
 
 def test_a_file_that_was_exchanged_under_a_running_log_shows_as_a_break(path: Path) -> None:
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     for number in (1, 2):
         log.submit(record(REFUSED, intent(number)))
     wait_for(lambda: log.counters()["written"] == 2)
@@ -171,7 +171,7 @@ def test_nothing_can_be_changed_under_cover_of_a_damaged_line(path: Path) -> Non
 
 
 def test_a_full_disk_leaves_a_gap_record_and_the_verdicts_path_never_notices(path: Path, disk: FakeDisk) -> None:
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.submit(record(REFUSED, intent(1)))
     wait_for(lambda: log.counters()["written"] == 1)
     disk.answer = disk.full
@@ -189,7 +189,7 @@ def test_a_full_disk_leaves_a_gap_record_and_the_verdicts_path_never_notices(pat
 
 
 def test_a_line_written_in_part_is_damage_that_the_log_admits(path: Path, disk: FakeDisk) -> None:
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.submit(record(REFUSED, intent(1)))
     wait_for(lambda: log.counters()["written"] == 1)
     disk.answer = disk.short
@@ -211,7 +211,7 @@ def test_a_full_queue_loses_records_and_says_how_many(path: Path, disk: FakeDisk
         return disk._write(fd, text)
 
     disk.answer = slow
-    log = AuditLog(path, ORIGIN, capacity=2)
+    log = lab_audit_log(path, ORIGIN, capacity=2)
     began = time.monotonic()
     for number in range(1, 21):
         log.submit(record(REFUSED, intent(number)))
@@ -231,7 +231,7 @@ def test_a_flood_leaves_its_beginning_and_its_end_and_says_what_was_dropped(
 ) -> None:
     size = len(to_json(record(REFUSED, intent(100))))
     monkeypatch.setattr(writer, "FULL_BYTES", 10 * size)
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     for number in range(1, 96):
         log.submit(record(REFUSED, intent(number)))
         if rotated and number == 15:  # a file was set aside before that
@@ -252,7 +252,7 @@ def test_a_flood_leaves_its_beginning_and_its_end_and_says_what_was_dropped(
 
 def test_a_log_that_cannot_be_opened_raises_nothing_and_catches_up_later(tmp_path: Path, disk: FakeDisk) -> None:
     path = tmp_path / "later" / "audit.jsonl"
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.submit(record(REFUSED))
     wait_for(lambda: log.counters()["lost"] == 1)
     path.parent.mkdir()
@@ -267,7 +267,7 @@ def test_a_symlink_or_a_fifo_in_place_of_the_log_is_not_written_to(tmp_path: Pat
     (tmp_path / "link").symlink_to(target)
     os.mkfifo(tmp_path / "fifo")
     for name in ("link", "fifo"):
-        log = AuditLog(tmp_path / name, ORIGIN)
+        log = lab_audit_log(tmp_path / name, ORIGIN)
         log.submit(record(REFUSED))
         wait_for(lambda log=log: log.counters()["lost"] == 1)
         assert log.close(LONG_S)
@@ -277,7 +277,7 @@ def test_a_symlink_or_a_fifo_in_place_of_the_log_is_not_written_to(tmp_path: Pat
 def test_a_record_that_is_no_json_is_counted_and_the_log_goes_on(path: Path) -> None:
     loop: dict[str, object] = {}
     loop["self"] = loop
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.submit(loop)
     log.submit(record(REFUSED))
     assert log.close(LONG_S)
@@ -290,7 +290,7 @@ def test_followers_get_every_record_and_one_that_raises_is_dropped(path: Path) -
     def broken(made: Mapping[str, object]) -> None:
         raise RuntimeError("the event loop is closed")
 
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     log.subscribe(broken)
     end = log.subscribe(got.append)
     log.submit(record(REFUSED))
@@ -429,7 +429,7 @@ def test_hostile_names_reach_the_log_as_printable_ascii_lines(names: list[str]) 
 
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "log"
-        log = AuditLog(path, ORIGIN)
+        log = lab_audit_log(path, ORIGIN)
         for name in names:
             log.submit(hostile_record(name))
         assert log.close(LONG_S)

@@ -45,6 +45,7 @@ from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting.recorder import MAX_NOTIFICATIONS, AuditRecorder
 from enforcer.daemon.requests.stages import self_test
 from enforcer.model.disks.resource import UseKind
+from tools.rig.audit import lab_audit_log
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:
@@ -294,7 +295,7 @@ def test_a_caller_that_is_gone_has_no_build_id_and_a_hung_disk_holds_nobody_up(
 
 def test_the_build_id_is_in_the_record_when_it_is_written(tmp_path: Path) -> None:
     pending = buildid.PendingBuildId(LONG_S)
-    log = AuditLog(tmp_path / "log", ORIGIN)
+    log = lab_audit_log(tmp_path / "log", ORIGIN)
     log.submit(record(REFUSED), pending)
     pending.set_result("abcd")
     assert log.close(LONG_S)

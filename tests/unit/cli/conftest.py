@@ -10,10 +10,10 @@ import pytest
 from audit_samples import ALL, ORIGIN, intent, record
 from lab_control import Daemon
 
-from enforcer.audit.writer import AuditLog
 from enforcer.cli import arguments, main
 from enforcer.cli.planning import this_node
 from enforcer.policy.checks import lint
+from tools.rig.audit import lab_audit_log
 
 Answer = Callable[[dict[str, object]], bytes]
 _PARSER = arguments.parser()
@@ -35,7 +35,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
 @pytest.fixture
 def log(tmp_path: Path) -> Path:
     path = tmp_path / "audit.jsonl"
-    made = AuditLog(path, ORIGIN)
+    made = lab_audit_log(path, ORIGIN)
     for number, verdict in enumerate(ALL, 17):
         made.submit(record(verdict, intent(number)))
     assert made.close()

@@ -66,7 +66,7 @@ def test_a_virtual_machine_promises_nothing_unless_the_settings_say_that_it_is_n
 
 def test_the_deadline_leaves_time_for_what_was_promised() -> None:
     """The kernel, the revoker and the watchdog go by the same t0: stop, then the cut, then the last pet."""
-    session = EtcdSession(Mock(), "c", Holder("n", "b", "s"), ttl_s=20, tiers=BOTH)
+    session = EtcdSession(Mock(), "c", Holder("n", "b", "s"), ttl_s=20, tiers=BOTH, former_names=())
     assert (session.deadline_ns, session.last_pet_ns) == (0, 0), "without a session nothing may be written"
     session.facts, session._renewed_ns = SessionFacts(1, 1, 20), 100_000_000_000
     silent_ns = 100_000_000_000 + int((20 - margin_s(20)) * 1e9)

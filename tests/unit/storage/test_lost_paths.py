@@ -35,7 +35,7 @@ def stacked(machine):
 
 
 def daemon(machine):
-    return Identities(machine.root, memory=MapMemory(machine.root / "maps"))
+    return Identities(machine.root, memory=MapMemory(machine.root / "maps"), given=None, volumes=None)
 
 
 def lose(machine, *disks):

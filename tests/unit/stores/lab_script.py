@@ -83,7 +83,7 @@ async def scripted(shared: Path, says: Callable[[Json], Json | bytes | None]) ->
     """One node at a peer that says what ``says`` gives."""
     script = Script(shared / "script.sock", says)
     server = await asyncio.start_unix_server(script.serve, str(script.path))
-    node = Node(ME, ExternalStore(ME, "test", shared, path=str(script.path)))
+    node = Node(ME, ExternalStore(ME, "test", shared, path=str(script.path), former_names=()))
     await node.store.open()
     try:
         yield node, script

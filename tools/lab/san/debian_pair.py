@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -116,7 +116,7 @@ class DebianPair:
 
     def joined(self) -> list[int]:
         """List the host ids that the disk shows in the lock space. Raises StoreUnavailable."""
-        deltas = RecordArea(str(self.lease_disk.image), StoreSettings().cluster).deltas()
+        deltas = RecordArea(str(self.lease_disk.image), StoreSettings().cluster, timed_access=nullcontext).deltas()
         return [number for number, delta in deltas.items() if delta.timestamp]
 
     def watchdogs(self, node: Debian) -> list[str]:

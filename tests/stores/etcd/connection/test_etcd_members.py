@@ -21,6 +21,7 @@ from enforcer import settings
 from enforcer.keeper import duties
 from enforcer.keeper.duties import Keeper
 from enforcer.model.disks.resource import ResourceId
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder, LeaseStatus
 from enforcer.node.identity import holder, read_session
 from enforcer.stores.etcd.connection.api import Etcd
@@ -219,7 +220,9 @@ def test_a_lost_quorum_is_reported_as_such_and_moves_no_deadline(nodes: Nodes, m
     async def scenario() -> None:
         async with nodes.node("node-1") as one:
             held, client = await one.must_take("a"), nodes.client()
-            live = EtcdSession(client, nodes.name, Holder("node-3", "boot-3", "s3"), ttl_s=TTL_S)
+            live = EtcdSession(
+                client, nodes.name, Holder("node-3", "boot-3", "s3"), ttl_s=TTL_S, tiers=FencingTiers(), former_names=()
+            )
             await live.open()
             deadline = live.deadline_ns
             for member in (0, 1):

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from lab_cluster import Cluster, EtcdServer, serve
 
+from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Denied, Granted, Holder
 from enforcer.stores.etcd.connection.api import Etcd, put
 from enforcer.stores.etcd.connection.client import EtcdClient
@@ -100,7 +101,9 @@ def test_a_full_database_is_named_at_once_with_the_remedy(full: EtcdServer) -> N
         cluster = Cluster("etcd", full.url)
         node = await cluster.boot("node-1")
         client = EtcdClient([full.url], per_try_s=10.0)
-        opening = EtcdSession(client, cluster.cluster, Holder("node-2", "boot-1", "s1"), ttl_s=300)
+        opening = EtcdSession(
+            client, cluster.cluster, Holder("node-2", "boot-1", "s1"), ttl_s=300, tiers=FencingTiers(), former_names=()
+        )
         try:
             await opening._ttl_lease()  # the database fills between this and its write
             with pytest.raises(StoreUnavailable, match="its database is full"):

@@ -21,7 +21,7 @@ from enforcer.audit.read.reader import ALL, last
 from enforcer.audit.read.since import find_starts
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import build
-from enforcer.audit.writer import AuditLog
+from tools.rig.audit import lab_audit_log
 
 SHORT, LONG = 300, 3000
 NOW = AT + timedelta(hours=10)
@@ -29,7 +29,7 @@ NOW = AT + timedelta(hours=10)
 
 def write(path: Path, count: int) -> Path:
     """One record in ten seconds, up to now; each seventh is a refusal."""
-    log = AuditLog(path, ORIGIN, capacity=LONG)
+    log = lab_audit_log(path, ORIGIN, capacity=LONG)
     for number in range(1, count + 1):
         verdict = PERMITTED if number % 7 else REFUSED
         log.submit(build(ORIGIN, intent(number), verdict, at=NOW - timedelta(seconds=10 * (count - number))))
@@ -97,7 +97,7 @@ def test_an_old_event_costs_a_scan_of_the_bytes_and_no_parsing(logs: dict[int, P
 
 def test_rotated_files_without_anything_wanted_are_not_unpacked(tmp_path: Path) -> None:
     path = tmp_path / "audit.jsonl"
-    log = AuditLog(path, ORIGIN)
+    log = lab_audit_log(path, ORIGIN)
     for week in range(5):
         for number in range(100):
             log.submit(build(ORIGIN, intent(100 * week + number + 1), PERMITTED, at=AT + timedelta(weeks=week)))
@@ -115,7 +115,7 @@ def test_rotated_files_without_anything_wanted_are_not_unpacked(tmp_path: Path) 
 def test_the_log_of_another_node_before_this_one_is_not_passed_over(tmp_path: Path) -> None:
     """Its clock was ahead. What the second half promises holds for the second half."""
     ours, theirs = write(tmp_path / "ours", 500), tmp_path / "theirs"
-    log = AuditLog(theirs, ORIGIN, capacity=LONG)
+    log = lab_audit_log(theirs, ORIGIN, capacity=LONG)
     for number in range(1000, 1500):
         log.submit(build(ORIGIN, intent(number), PERMITTED, at=NOW + timedelta(hours=1)))
     assert log.close(LONG_S)

@@ -21,8 +21,8 @@ from enforcer.audit.read.reader import ALL, last
 from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.record import build
-from enforcer.audit.writer import AuditLog
 from enforcer.util.escape import to_json
+from tools.rig.audit import lab_audit_log
 
 
 class Site:
@@ -37,7 +37,7 @@ class Site:
         """The daemon ends, and another one begins."""
         if self.written:
             assert self.log.close(LONG_S)
-        self.log = AuditLog(self.path, ORIGIN)
+        self.log = lab_audit_log(self.path, ORIGIN)
         self.log.subscribe(self.see)
 
     def see(self, record: Mapping[str, object]) -> None:

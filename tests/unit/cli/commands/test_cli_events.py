@@ -17,7 +17,6 @@ from lab_control import Daemon
 
 from enforcer import client as client_module
 from enforcer.audit.record import Origin
-from enforcer.audit.writer import AuditLog
 from enforcer.cli import event_stream
 from enforcer.cli.main import main
 from enforcer.cli.views.event_lines import format_event
@@ -27,6 +26,7 @@ from enforcer.frontend.control_client import ControlClient
 from enforcer.model.events import GONE, LEASE_GONE, LEASE_TAKEN, MOUNTED
 from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.util.errors import Exit, PermissionRefused
+from tools.rig.audit import lab_audit_log
 
 HOSTILE = "/srv/\\x1b[2J\nroot"
 DB = GuardedMount(
@@ -54,7 +54,7 @@ class Telling:
         ready, self.loop, self.over = threading.Event(), asyncio.new_event_loop(), asyncio.Event()
 
         async def serve() -> None:
-            log = AuditLog(self.where / "audit.jsonl", Origin("node-1", "boot-1"))
+            log = lab_audit_log(self.where / "audit.jsonl", Origin("node-1", "boot-1"))
             control = ControlServer(
                 self.socket,
                 reading={},

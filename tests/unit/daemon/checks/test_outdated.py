@@ -60,7 +60,7 @@ class Standby(Machine):
         policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults()))
         self.devices = make_devices(
             self.tables,
-            Identities(self.root),
+            Identities.of_hardware(self.root),
             policy=policy,
             system=lambda **_: SystemDevices({}),
             deadline=False,

@@ -22,6 +22,7 @@ from enforcer.audit.writer import AuditLog
 from enforcer.daemon.control import server
 from enforcer.daemon.control.events import EventPublisher
 from enforcer.daemon.control.server import MAX_ANSWERS, MAX_PEERS, ControlServer
+from tools.rig.audit import lab_audit_log
 
 HERE = Origin("node-1", "boot-1")
 ROOT, MEMBER = 0, 1000
@@ -43,7 +44,7 @@ class Served:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         pass_s(0)
-        self.log = AuditLog(self.where / "audit.jsonl", HERE)
+        self.log = lab_audit_log(self.where / "audit.jsonl", HERE)
         self.news, reading = EventPublisher("node-1"), {"large": self.large}
         daemon = ControlServer(
             self.where / "sock",

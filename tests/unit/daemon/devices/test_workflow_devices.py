@@ -56,7 +56,7 @@ def devices(
 ) -> Devices:
     tables = DictTables()
     tables.guard = Guards()
-    identities = Identities(Path("/nonexistent"), node="node-1")
+    identities = Identities.of_hardware(Path("/nonexistent"), node="node-1")
     return Devices(
         tables,
         identities,

@@ -82,7 +82,7 @@ class Node:
         self.names = make_name_resolver(parse(f"[disks]\ndb = 'UUID={UUID}'", "f").disks.names, self.disks, "n1")
         self.devices = make_devices(
             self.tables,
-            Identities(machine.root, node="n1", given=self.names),
+            Identities(machine.root, node="n1", given=self.names, volumes=None, memory=None),
             policy=CurrentPolicy(Policy()),
             system=lambda **_: SystemDevices(),
             deadline=False,

@@ -15,7 +15,6 @@ from lab_waiting import LONG_S, wait_for
 from enforcer import settings
 from enforcer.audit import writer
 from enforcer.audit.record import Origin, notice
-from enforcer.audit.writer import AuditLog
 from enforcer.daemon.config import last_policy
 from enforcer.daemon.config.reload import DaemonConfiguration
 from enforcer.daemon.devices.guard.guarded_swap import GuardedSwap
@@ -29,6 +28,7 @@ from enforcer.node.keeper_state import read_state
 from enforcer.node.machine import Machine
 from enforcer.storage.reservations.key_notes import KeyNote, KeyNotes
 from enforcer.storage.usage.running_stacks import RunningStack, RunningStackKind
+from tools.rig.audit import lab_audit_log
 
 ORIGIN = Origin("node-1", "boot-1")
 DEV = DevNum(8, 0)
@@ -114,7 +114,7 @@ def test_a_directory_and_its_reserve_are_made_when_there_is_space_again(tmp_path
 
 def test_a_log_that_cannot_be_written_is_a_finding_until_it_can(tmp_path):
     log_dir = tmp_path / "log"
-    log = AuditLog(log_dir / "audit.jsonl", ORIGIN)
+    log = lab_audit_log(log_dir / "audit.jsonl", ORIGIN)
     assert not space_findings.audit_log_findings(log, log_dir)
     log.submit(notice(ORIGIN, "start", "lost", {}))
     wait_for(lambda: space_findings.audit_log_findings(log, log_dir))
@@ -127,7 +127,7 @@ def test_a_log_that_cannot_be_written_is_a_finding_until_it_can(tmp_path):
 
 def test_a_log_that_has_dropped_a_flood_is_a_finding_until_it_is_rotated(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "FULL_BYTES", 2000)
-    log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
+    log = lab_audit_log(tmp_path / "audit.jsonl", ORIGIN)
     for _ in range(30):
         log.submit(notice(ORIGIN, "flood", "one of many", {}))
     wait_for(lambda: log.counters()["written"] - log.counters()["gaps"] == 30)

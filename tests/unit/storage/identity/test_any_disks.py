@@ -113,7 +113,7 @@ def test_one_lun_never_has_two_shared_names_and_two_luns_of_a_node_never_have_on
         for number in range(2):
             node = Node(Path(directory), number)
             devices = {which: node.attach(lun, which) for which, lun in enumerate(world) if lun.seen[number]}
-            ids = Identities(node.machine.root, node=f"n{number}")
+            ids = Identities.of_hardware(node.machine.root, node=f"n{number}")
             names.append({which: shared_names(map(ids.resolve, devs)) for which, devs in devices.items()})
     for seen in names:
         assert all(len(each) <= 1 for each in seen.values()), "all paths of a LUN have its name"

@@ -34,7 +34,7 @@ class Given:
 
 
 def at(machine: Machine, number: str, **names: str) -> Device:
-    return Identities(machine.root, given=Given(**names)).resolve(DevNum.parse(number))
+    return Identities(machine.root, given=Given(**names), volumes=None, memory=None).resolve(DevNum.parse(number))
 
 
 def taken(device: Device) -> list[str]:

@@ -44,7 +44,7 @@ class Node:
     def __init__(self, machine: Machine, text: str) -> None:
         self.machine, self.disks = machine, LabDisks(machine.root)
         self.names = GivenNameResolver(parse(f"[disks]\n{text}", "f").disks.names, self.disks, machine.ids().resolve)
-        self.ids = Identities(machine.root, given=self.names)
+        self.ids = Identities(machine.root, given=self.names, volumes=None, memory=None)
 
     def read(self, **contents: bytes) -> Node:
         """Every disk was looked at: those named have these contents, all others are empty."""
@@ -151,7 +151,7 @@ def test_what_a_disk_stands_on_does_not_have_its_name(machine: Machine) -> None:
         node.disks,
         lambda dev: Device(dev, dev and hardware(dev).name, (), (), below.get(dev, ()), size_bytes=MIB),
     )
-    node.ids = Identities(machine.root, given=node.names)
+    node.ids = Identities(machine.root, given=node.names, volumes=None, memory=None)
     node.read(vda=ext4(FS), vdb=ext4(FS))
     assert [node.name(dev) for dev in (VDA, VDB)] == ["node-node1:vda", "given-db"]
 

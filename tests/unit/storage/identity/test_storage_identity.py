@@ -217,7 +217,10 @@ def test_a_virtio_disk_is_named_by_its_serial(machine: Machine) -> None:
 
 def test_a_local_disk_without_identity_gets_a_name_that_no_other_node_can_have(machine: Machine) -> None:
     machine.plain("vda", "254:0", serial="")
-    names_ = [Identities(machine.root, node=node).resolve(DevNum(254, 0)).resources[0].lun for node in ("n1", "n2")]
+    names_ = [
+        Identities.of_hardware(machine.root, node=node).resolve(DevNum(254, 0)).resources[0].lun
+        for node in ("n1", "n2")
+    ]
     assert names_ == ["node-n1:vda", "node-n2:vda"] and all(map(names.is_node_only, names_))
     assert taken(at(machine, "254:0")) == ["node-node1:vda"]
 
@@ -337,7 +340,7 @@ def test_a_mapped_device_is_found_by_its_name_and_by_its_uuid(san: Machine) -> N
 
 
 def test_the_system_reason_is_carried(san: Machine) -> None:
-    ids = Identities(san.root, system={DevNum(8, 1): "holds /usr"})
+    ids = Identities(san.root, system={DevNum(8, 1): "holds /usr"}, given=None, volumes=None, memory=None)
     assert ids.resolve(DevNum(8, 1)).system == "holds /usr" and ids.resolve(DevNum(8, 2)).system == ""
 
 
@@ -372,7 +375,7 @@ def test_a_serial_cannot_forge_an_escape(machine: Machine) -> None:
 
 
 def test_this_machines_own_devices_are_resolved_without_an_exception() -> None:
-    for device in Identities().resolve_all():
+    for device in Identities.of_hardware().resolve_all():
         assert device.name and device.size_bytes >= 0 and device.resources == tuple(sorted(device.resources))
         assert all(alias.isascii() and alias.isprintable() for alias in device.aliases)
 

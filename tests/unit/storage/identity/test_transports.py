@@ -54,17 +54,19 @@ def test_a_volume_over_a_local_disk_and_a_lun_has_both_transports(san):
 
 
 def test_the_disk_that_a_node_boots_from_stays_unguarded(san):
-    assert not guarded_as(Identities(san.root, system={DISK: "holds /"}).resolve(DISK))
+    assert not guarded_as(
+        Identities(san.root, system={DISK: "holds /"}, given=None, volumes=None, memory=None).resolve(DISK)
+    )
 
 
 @pytest.mark.parametrize(("remembers", "words"), [(True, {"fc"}), (False, set(TRANSPORTS))])
 def test_a_map_without_a_path_stays_guarded_for_the_next_daemon(san, remembers, words):
     devices = san.dm(0, "mpatha", "mpath-36a", "sda", "sdb"), san.dm(1, "vg-lv", lv_uuid("l"), "dm-0")
     if remembers:
-        Identities(san.root, memory=MapMemory(san.root / "maps")).resolve_all()
+        Identities(san.root, memory=MapMemory(san.root / "maps"), given=None, volumes=None).resolve_all()
     for name in ("sda", "sdb"):
         shutil.rmtree(san.dirs[name])
-    after = Identities(san.root, memory=MapMemory(san.root / "maps"))
+    after = Identities(san.root, memory=MapMemory(san.root / "maps"), given=None, volumes=None)
     assert [guarded_as(after.resolve(dev)) for dev in devices] == [words, words]
 
 

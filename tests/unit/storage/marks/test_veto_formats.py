@@ -112,7 +112,7 @@ def test_a_file_is_a_disk_without_reservations(tmp_path: Path) -> None:
     path = tmp_path / "disk"
     path.write_bytes(PV)
     with path.open("rb") as file:
-        disk = medium.DiskMedium(OpenDisk(file.fileno()))
+        disk = medium.DiskMedium(OpenDisk(file.fileno()), passed_through=lambda: False)
         assert disk.read(512, 8) == b"LABELONE" and disk.read(8000, 4096) == PV[8000:]
         assert disk.reserve_in(PersistentReserveIn.READ_RESERVATION) is None
         assert [mark.owner for mark in read_all_marks(disk, lambda: HERE)] == ["ha1"]

@@ -147,7 +147,7 @@ def test_a_system_path_without_any_device_is_passed_over_or_reported(san: Machin
 
 def test_this_machines_own_root_device_is_found_if_it_has_one() -> None:
     dev = nodes.filesystem_of(Path("/").stat())
-    found = system_devices(Identities())
+    found = system_devices(Identities.of_hardware())
     assert not dev.major or found.reasons[dev] == "holds /"
 
 
