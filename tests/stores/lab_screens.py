@@ -34,7 +34,7 @@ async def answers(node: Node, place: Path, state: StoreHealth) -> dict[str, Any]
     machine = lab_node.Node(place / "root")
     machine.add(lab_node.disk(lab_node.SECOND, "sdb", lab_node.B))
     machine.build()
-    idle: Any = SimpleNamespace(left_s=lambda: None, known_liveness=(), current=tuple)  # no session, conflict or mount
+    idle: Any = SimpleNamespace(left_s=lambda: None, known=(), current=tuple)  # no session, conflict or mount
     own = OwnDevices(machine.devices, machine.leases, machine.tables, idle, node.holder.node)
     writers = machine.round_parts().health_report().unguarded_writers
     with contextlib.closing(LayerReader(node.holder.node, machine.disks)) as looking:

@@ -60,7 +60,7 @@ def test_the_label_follows_the_mode_of_the_policy(kubernetes):
             for policy.now in (enforcing, as_audit_only(enforcing), enforcing, beside_another):
                 await keeps.run_once()
                 assert labels(c) == {"zone": "a"} | ({LABEL: "true"} if policy.now is enforcing else {})
-        wire = c.transport(node)
+        wire = c.wire(node)
         await keeps.run_once()
         assert wire.requests == []
 
@@ -74,7 +74,7 @@ def test_the_label_comes_after_an_outage_and_to_a_node_that_registers_late_or_ag
     async def scenario(c):
         node = await c.boot("node-1")
         keeps = NodeLabeller(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=own_boot(node))
-        for c.transport(node).fate in (away, None):
+        for c.wire(node).fate in (away, None):
             await keeps.run_once()
         register(c)
         monkeypatch.setattr(labelling, "_CHECK_S", 0)
