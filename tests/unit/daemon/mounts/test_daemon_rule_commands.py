@@ -93,7 +93,8 @@ def test_a_command_that_fails_is_recorded_without_its_output(site: Site) -> None
     async def scenario() -> None:
         site.daemon("echo no such export >&2; exit 3").on_mount_event(GONE, DB)
         await until(lambda: site.failures)
-        assert site.failures == [f"rule san, sdb is gone: {site.where}/tell: exit code 3"]
+        pointer = f"root finds more in {site.where}/failures.log"
+        assert site.failures == [f"rule san, sdb is gone: {site.where}/tell: exit code 3; {pointer}"]
 
     run(scenario())
 
