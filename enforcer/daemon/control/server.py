@@ -28,7 +28,7 @@ from enforcer.daemon.base.batches import BATCH_SIZE, in_batches
 from enforcer.daemon.control.command_users import Notice, attribute_to_user
 from enforcer.daemon.control.events import EventPublisher
 from enforcer.linux.files import reserve
-from enforcer.util.errors import EnforcerError, PermissionRefused, UsageError
+from enforcer.util.errors import EnforcerError, FencingHint, PermissionRefused, UsageError
 from enforcer.util.escape import to_json
 
 log = logging.getLogger(__name__)
@@ -234,7 +234,8 @@ async def _encode_json(value: object, levels: int = 2) -> str:
 
 
 def _error_reply(error: EnforcerError) -> Answer:
-    return {"ok": False, "error": str(error), "hint": error.hint, "exit": int(error.exit_code)}
+    fencing = {"fencing": vars(error.hint)} if isinstance(error.hint, FencingHint) else {}
+    return {"ok": False, "error": str(error), "hint": error.hint, "exit": int(error.exit_code), **fencing}
 
 
 def _parse_request(line: bytes) -> dict[str, object]:

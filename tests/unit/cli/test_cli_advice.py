@@ -9,8 +9,9 @@ import pytest
 from lab_day import enforcer
 
 from enforcer.cli.setup import daemon_start
+from enforcer.daemon.control import server
 from enforcer.linux import switch
-from enforcer.util.errors import PrerequisiteMissing
+from enforcer.util.errors import EnforcerError, FencingHint, PrerequisiteMissing
 
 
 def test_a_busy_drain_names_the_users_and_does_not_say_to_switch_the_node_off(daemon):
@@ -25,6 +26,14 @@ def test_the_warning_stands_before_the_step_of_a_daemons_hint_that_fences(daemon
     daemon.replies["node-list"] = {"ok": False, "error": "no", "hint": f"repair the agent; {step}"}
     _, first, warning, last = enforcer("--socket", daemon.path, "node", "list").err.splitlines()
     assert first.endswith("repair the agent") and warning.endswith("only then:") and last.endswith(step)
+
+
+def test_a_hint_gets_its_warning_by_its_field_however_it_is_worded(daemon):
+    hint = FencingHint("or declare it dead", "node-2", "repair the agent")
+    daemon.replies["node-list"] = server._error_reply(EnforcerError("no", hint=hint))
+    assert daemon.replies["node-list"]["hint"] == "repair the agent; or declare it dead"
+    _, first, warning, last = enforcer("--socket", daemon.path, "node", "list").err.splitlines()
+    assert first.endswith("repair the agent") and "node-2 is off" in warning and last.endswith("or declare it dead")
 
 
 @pytest.mark.parametrize(
