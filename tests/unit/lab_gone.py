@@ -14,7 +14,7 @@ from enforcer.daemon.leases.release import kept_leases
 from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Granted

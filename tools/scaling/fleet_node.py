@@ -27,7 +27,7 @@ from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.model.disks.disk_facts import PublishedFacts
 from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.model.guarantee import FencingTiers

@@ -4,17 +4,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 
+from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.veto_verb import VetoVerb
 from enforcer.daemon.config.policies import configure_fstypes
+from enforcer.daemon.devices.catalogue import Catalogue
+from enforcer.daemon.devices.classifier import Classifier
+from enforcer.daemon.devices.device_uses import DeviceUses
 from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.guard.guard_table import GuardTable
+from enforcer.daemon.devices.guard.guarded_swap import GuardedSwap
+from enforcer.daemon.devices.guard.lease_entries import LeaseEntries
+from enforcer.daemon.devices.guard.new_maps import NewMaps
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
+from enforcer.daemon.devices.peers.copies import Copies
+from enforcer.daemon.devices.peers.other_nodes import OtherNodes
+from enforcer.daemon.devices.peers.publication import Publication
+from enforcer.daemon.devices.scanner import Scanner
 from enforcer.daemon.hotplug.disk_naming import DiskNaming
 from enforcer.daemon.hotplug.hotplug import Hotplug
 from enforcer.daemon.hotplug.multipathd import MultipathdRetry
@@ -22,16 +35,16 @@ from enforcer.daemon.judging.gate import Gate
 from enforcer.daemon.reconcile.neighbours import load_seen_luns
 from enforcer.daemon.usage.cut_recovery import CutRecovery
 from enforcer.daemon.wiring.core import Base, Core
-from enforcer.daemon.wiring.device_parts import make_devices
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.kernel import abi
+from enforcer.kernel.tables import Tables
 from enforcer.settings import StoreKind, ViewKind
 from enforcer.storage import lease_disk_rule
 from enforcer.storage.identity import content_names
 from enforcer.storage.identity.given_names import make_name_resolver
-from enforcer.storage.identity.map_memory import MapMemory
+from enforcer.storage.identity.map_memory import DeadMaps, MapMemory
 from enforcer.storage.identity.resolve import Identities
-from enforcer.storage.identity.system import CachedSystemSearch
+from enforcer.storage.identity.system import CachedSystemSearch, SystemDevices
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,3 +123,45 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[DisksFeature]:
             early_loops=(hotplug.run, naming.run),  # disks come and change while the first round waits for the store
             loops=(cut_recovery.run, leases.paths.run, multipathd.run, local.run),
         )
+
+
+def make_devices(
+    tables: Tables,
+    identities: Identities,
+    *,
+    policy: CurrentPolicy,
+    system: Callable[..., SystemDevices],
+    deadline: bool,
+    run_dir: Path | None,
+    alone: bool,
+    outdated: OutdatedStacks,
+) -> Devices:
+    """Build the parts of ``Devices``, which know no device yet. Each uses only parts that are made before it.
+
+    ``system(guarded=...)`` finds what the node itself lives on (``system_devices``). ``deadline``: leases hang on a
+    session. ``alone``: the lease store is for this node only.
+    """
+    table = GuardTable(tables, policy, deadline=deadline, outdated=outdated)
+    catalogue = Catalogue()
+    copies = Copies(catalogue, policy)
+    other_nodes = OtherNodes(unknown=deadline, alone=alone)
+    publication = Publication(catalogue)
+    uses = DeviceUses(catalogue, tables, identities)
+    dead_maps = DeadMaps(run_dir and run_dir / "dead-maps", lambda dev: identities.generation(dev))
+    classifier = Classifier(catalogue, table, policy, other_nodes, uses, dead_maps)
+    swap = GuardedSwap(table.is_guarded, run_dir)
+    return Devices(
+        identities,
+        table=table,
+        catalogue=catalogue,
+        copies=copies,
+        new_maps=NewMaps(),
+        other_nodes=other_nodes,
+        publication=publication,
+        uses=uses,
+        run_dir=run_dir,
+        dead_maps=dead_maps,
+        classifier=classifier,
+        scanner=Scanner(catalogue, classifier, tables, identities, system, swap),
+        entries=LeaseEntries(catalogue, classifier, table, other_nodes),
+    )

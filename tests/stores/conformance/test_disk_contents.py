@@ -20,7 +20,7 @@ from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
 from enforcer.storage.identity.resolve import Identities

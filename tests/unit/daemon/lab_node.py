@@ -26,7 +26,7 @@ from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage import counts as use_counts
 from enforcer.daemon.usage.counts import UseCounts
 from enforcer.daemon.wiring import lease_parts
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind

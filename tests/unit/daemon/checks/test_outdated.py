@@ -15,7 +15,7 @@ from enforcer.daemon.checks.outdated_remedies import describe
 from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
 from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.health import own
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.disks.resource import DevNum, Mode, ResourceId

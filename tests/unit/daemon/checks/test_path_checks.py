@@ -20,7 +20,7 @@ from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import UseCounts
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Denied, Granted
 from enforcer.policy.rules import Defaults, Policy

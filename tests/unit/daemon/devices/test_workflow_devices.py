@@ -16,7 +16,7 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, covers, most_specific
 from enforcer.daemon.devices.guard.guarded_swap import FILE
 from enforcer.daemon.devices.known import KnownDevice
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.disks.resource import Device, DevNum, ResourceId

@@ -16,7 +16,7 @@ from lab_waiting import until
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.hotplug import disk_naming
 from enforcer.daemon.hotplug.disk_naming import DiskNaming
-from enforcer.daemon.wiring.device_parts import make_devices
+from enforcer.daemon.wiring.devices import make_devices
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
