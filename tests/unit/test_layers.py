@@ -35,7 +35,7 @@ daemon.wiring daemon install cli boot chart
 RANK = {folder: rank for rank, folder in enumerate(["", *ORDER.split()])}
 FOR_SETTINGS = (  # the keeper loads them
     *("linux", "settings", "policy.document", "policy.fields", "util.redact"),
-    *("model.deadlines", "model.findings", "model.guarantee", "model.places"),
+    *("model.deadlines", "model.findings", "model.guarantee", "model.default_paths"),
 )
 THIRD_PARTY = {"cli": {"rich"}, "frontend": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"tomlkit", "yaml"}}
 LAZY = {  # imported where they are needed: a broken part must not break the rest
