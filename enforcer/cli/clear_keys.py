@@ -131,7 +131,7 @@ class KeyClearer:
             raise EnforcerError(f"{self._name} is in use here: {use}", hint="end that use first")
 
     def _check_roster(self, *, others: bool) -> None:
-        from enforcer.stores.claims import fence_command
+        from enforcer.stores.refusals import fence_command
 
         answer: Mapping[str, object] = {}
         with contextlib.suppress(EnforcerError):

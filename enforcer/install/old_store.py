@@ -27,9 +27,9 @@ from enforcer.settings.sections import CONFIRM
 from enforcer.storage import mounts
 from enforcer.storage.identity.all_devices import all_devices
 from enforcer.storage.timed_calls import TimedCalls
-from enforcer.stores.claims import fence_command
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.interface import read_snapshot
+from enforcer.stores.refusals import fence_command
 from enforcer.stores.sanlock import records
 from enforcer.stores.sanlock.area import RecordArea
 from enforcer.util.errors import EnforcerError

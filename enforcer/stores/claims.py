@@ -22,7 +22,7 @@ Two exclusive leases of one resource exist side by side only during a hand-over.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -30,26 +30,22 @@ from typing import TypeVar
 from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks import extents
-from enforcer.model.disks.pools import is_pool, pools_in
+from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Mode, ResourceId
-from enforcer.model.disks.volumes import is_change, is_volume, parent_resource
+from enforcer.model.disks.volumes import is_volume, parent_resource
 from enforcer.model.lease import (
-    POD,
     SELF_FENCING,
     UNREADABLE,
     UNREPORTED,
     Claim,
-    Denied,
-    Granted,
     Guarantee,
     HeldLease,
     Holder,
     Lease,
-    LeaseStatus,
     Liveness,
 )
 from enforcer.model.lease_facts import trim_facts
-from enforcer.util.errors import EnforcerError, FencingHint, LeaseLost, NodeLive, StoreUnavailable
+from enforcer.util.errors import EnforcerError, LeaseLost, NodeLive, StoreUnavailable
 from enforcer.util.replace import replace
 
 _Record = TypeVar("_Record", Lease, CleanRelease)
@@ -360,67 +356,6 @@ def stays_clean(record: CleanRelease, leases: Iterable[Lease]) -> bool:
     return not any(x.mode is not Mode.PR and record.is_touched_by(x.resource, x.extents) for x in leases)
 
 
-def make_refusal(blocking: tuple[HeldLease, ...]) -> Denied:
-    """Build the refusal that names the blocking holder.
-
-    If all holders are stranded, its hint has the commands that confirm their fencing.
-    """
-    live = [held for held in blocking if held.liveness is Liveness.LIVE]
-    if live:
-        first = live[0].lease
-        reason = f"in use on {first.holder.node} since {first.since}" + (" by a reader" * (first.mode is Mode.PR))
-        return Denied(
-            LeaseStatus.ELSEWHERE, reason + _describe_users(first) + _describe_other_blockers(blocking), blocking
-        )
-    first = blocking[0].lease
-    reason = (
-        f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) "
-        f"is gone but may still write{_describe_users(first)}"
-    )
-    reason += f"; {detail}" if (detail := why_unproven(blocking[0])) else ""
-    commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
-    return Denied(LeaseStatus.ELSEWHERE, reason + _describe_other_blockers(blocking), blocking, "; ".join(commands))
-
-
-def merge_answers(answers: Sequence[Granted | Denied]) -> Granted | Denied:
-    """Join the answers for the uses of a joint set. One refusal refuses the set."""
-    grants = [each for each in answers if isinstance(each, Granted)]
-    if refusals := [each for each in answers if isinstance(each, Denied)]:
-        blocking = tuple(held for each in refusals for held in each.blocking)
-        return make_refusal(blocking) if refusals[1:] and blocking else refusals[0]
-    leases = tuple(lease for each in grants for lease in each.leases)
-    return Granted(max(each.token for each in grants), leases, any(each.fresh for each in grants))
-
-
-def describe_taker(blocking: Iterable[HeldLease]) -> str:
-    """Name the program that has taken the lease of a live holder, as the end of a reason; "" if none is known."""
-    live = (held.lease for held in blocking if held.liveness is Liveness.LIVE)
-    programs = (lease.facts.get("comm") for lease in live if not is_change(lease.resource))  # LVM's words name it
-    return next((f"; the lease was taken by {program}" for program in programs if program), "")
-
-
-def why_unproven(held: HeldLease) -> str:
-    """Describe what is unusual about a stranded lease; "" if its node is simply gone."""
-    if held.lease.holder.boot_id.startswith(UNREPORTED):
-        message = (
-            f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
-        )
-        return message + (", or is back and cannot prove that it is the same machine" if held.namesake else "")
-    if held.namesake:
-        return (
-            f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
-            "machine: two machines may have one name, as after the restore of a backup"
-        )
-    if held.liveness is Liveness.STRANDED and held.lease.guarantee is Guarantee.RESERVATION:
-        return "it can be evicted once this node has reached the lease store for a whole ttl"
-    return ""
-
-
-def fence_command(holder: Holder) -> FencingHint:
-    """Return the command by which an administrator confirms that this boot is silent."""
-    return FencingHint(f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}", holder.node)
-
-
 def check_fence(
     liveness: NodeLiveness, known: Iterable[Holder], me: Holder, node: str, boot_id: str, *, force: bool
 ) -> None:
@@ -488,18 +423,6 @@ def _is_handover(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) 
     if mine is not None:
         return mine.handover == handover
     return handover.goes_to(me) and held.liveness is Liveness.LIVE
-
-
-def _describe_users(lease: Lease) -> str:
-    """Name the pod or the pools that a lease is for."""
-    users = [f"pod {lease.facts[POD]}"] if lease.facts.get(POD) else []
-    users += map(str, pools_in(lease.facts))
-    return f" ({', '.join(users)})" if users else ""
-
-
-def _describe_other_blockers(blocking: tuple[HeldLease, ...]) -> str:
-    count = max(0, sum(not is_pool(held.lease.resource.lun) for held in blocking) - 1)
-    return f", and {count} more in the way" if count else ""
 
 
 def guarantee_for_modes(claims: Iterable[Claim], promised: Guarantee) -> Guarantee:

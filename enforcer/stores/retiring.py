@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Protocol, runtime_checkable
 
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness, NodeRecord
-from enforcer.stores.claims import fence_command
+from enforcer.stores.refusals import fence_command
 from enforcer.util.errors import EnforcerError, FencingHint, NodeLive
 
 # Not SILENT: a takeover by the clock must also bar the boot, which could otherwise come back with a new deadline.

@@ -40,8 +40,9 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import terms
-from enforcer.stores.claims import NodeLiveness, check_fence, judge, make_refusal
+from enforcer.stores.claims import NodeLiveness, check_fence, judge
 from enforcer.stores.interface import CanBeFull
+from enforcer.stores.refusals import make_refusal
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.util.errors import EnforcerError, Hint, LeaseLost, StoreFull, StoreUnavailable
 

@@ -15,7 +15,7 @@ from enforcer.model.disks.disk_claims import ClaimKind
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import HeldLease, Holder, NodeRecord
 from enforcer.model.node_state import GateState, GuardLevel, NodeState
-from enforcer.stores.claims import fence_command
+from enforcer.stores.refusals import fence_command
 
 
 @dataclass(frozen=True, slots=True)

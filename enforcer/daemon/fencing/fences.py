@@ -36,9 +36,9 @@ from enforcer.daemon.fencing.fence_agents import FenceAgents
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.lease import SELF_FENCING, Denied, Guarantee, HeldLease, Liveness
 from enforcer.settings import FenceAgent
-from enforcer.stores.claims import fence_command, why_unproven
 from enforcer.stores.contact import TracksContact
 from enforcer.stores.interface import LeaseStore, ShowsStartingBoots
+from enforcer.stores.refusals import fence_command, why_unproven
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 

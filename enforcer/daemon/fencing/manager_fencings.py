@@ -33,8 +33,8 @@ from enforcer.cluster.view import ClusterView, FencingEvent, NoCluster
 from enforcer.model.lease import Denied, HeldLease, Holder
 from enforcer.model.manager_names import ManagerNames, name_matches
 from enforcer.model.reservations.roster import Boot, boot_of
-from enforcer.stores.claims import fence_command
 from enforcer.stores.interface import LeaseStore, read_snapshot
+from enforcer.stores.refusals import fence_command
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 log = logging.getLogger(__name__)

@@ -34,7 +34,7 @@ from enforcer.policy.engine import decide
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import Volume, VolumeGroupMetadata
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError
 from enforcer.util.json_fields import text, texts
 

@@ -31,7 +31,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import DENIED, Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.stores import claims
+from enforcer.stores import claims, refusals
 from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
@@ -181,7 +181,7 @@ class KernelEventHandler:
         if for_pool and event.state == GuardState.LIVE:
             reason = _NO_POOL
         if blocking:
-            reason = self._leases.kept.explain(claims.make_refusal(blocking).reason, blocking)
+            reason = self._leases.kept.explain(refusals.make_refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
             reason += ", and an ioctl(2) of a 32-bit program cannot ask for one"
         elif event.state == GuardState.FREE and EventFlag.COMMAND in event.flags:
@@ -345,7 +345,7 @@ def _remedy(state: int, blocking: tuple[HeldLease, ...], intent: Intent) -> str:
     and its own open then keeps that lease. Any open for writing takes it.
     """
     if blocking and not any(other.liveness is Liveness.LIVE for other in blocking):
-        return claims.make_refusal(blocking).remedy
+        return refusals.make_refusal(blocking).remedy
     match state:
         case GuardState.LIVE:
             return "systemctl status enforcer-keeper"

@@ -17,8 +17,8 @@ from dataclasses import dataclass, replace
 from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import CLAIM, HeldLease
-from enforcer.stores.claims import make_refusal
 from enforcer.stores.kubernetes.workloads.waiting_pods import PendingVolumes, keys_in_names, with_claim, with_key
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)

@@ -15,8 +15,8 @@ from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import format_names
 from enforcer.model.lease import HeldLease, Holder, Liveness
 from enforcer.model.reservations.roster import RosterRole
-from enforcer.stores.claims import fence_command
 from enforcer.stores.interface import LeaseStore, read_snapshot
+from enforcer.stores.refusals import fence_command
 from enforcer.stores.retiring import RetiresNodes
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.errors import EnforcerError, UsageError

@@ -29,8 +29,8 @@ from enforcer.node.guarantee_offer import current_offer
 from enforcer.node.identity import read_tiers
 from enforcer.node.run_files import read_heartbeat, revoker_problem
 from enforcer.stores import terms
-from enforcer.stores.claims import why_unproven
 from enforcer.stores.conflict_board import DoubleUse
+from enforcer.stores.refusals import why_unproven
 from enforcer.util.escape import for_terminal
 
 

@@ -22,7 +22,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.reservations import initiators
 from enforcer.storage.reservations.commands import NvmePort, ReservationPort
-from enforcer.stores.claims import fence_command
+from enforcer.stores.refusals import fence_command
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
 

@@ -24,7 +24,8 @@ from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node
-from enforcer.stores.claims import fence_command, may_take_over
+from enforcer.stores.claims import may_take_over
+from enforcer.stores.refusals import fence_command
 
 MAX_WAITS = 8  # checks of another node's eviction before this one sends an abort too, which spoils the proof of both
 IN_USE = "it was in use here before it was leased"

@@ -18,7 +18,7 @@ from enforcer.model.reservations.left_keys import LeftoverKeys, describe_leftove
 from enforcer.model.reservations.roster import RosterRole
 from enforcer.storage.reservations.key_notes import KeyNotes
 from enforcer.storage.reservations.keys import is_kept
-from enforcer.stores.claims import fence_command
+from enforcer.stores.refusals import fence_command
 from enforcer.util.errors import EnforcerError
 
 _GIVE_UP_S = 15.0  # drain asks at shutdown, and a silent array must not hold that up

@@ -59,10 +59,8 @@ from enforcer.stores.claims import (
     Ruling,
     check_fence,
     check_released,
-    fence_command,
     guarantee_for_modes,
     judge,
-    make_refusal,
     merge_by_resource,
     stays_clean,
     weakest_guarantee,
@@ -106,6 +104,7 @@ from enforcer.stores.etcd.verifying_client import VerifyingClient
 from enforcer.stores.interface import CanBeFull, KeepsCleanReleases, ShowsStartingBoots, TakesSnapshots, WaitsToJoin
 from enforcer.stores.mount_board import HasMountBoard
 from enforcer.stores.rebuilding import HasRebuilder
+from enforcer.stores.refusals import fence_command, make_refusal
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.clock import boot_ns

@@ -32,7 +32,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, Liveness, NodeRecord
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import state_space, terms
-from enforcer.stores.claims import NodeLiveness, check_fence, judge, make_refusal, merge_answers, merge_by_resource
+from enforcer.stores.claims import NodeLiveness, check_fence, judge, merge_by_resource
 from enforcer.stores.confirmed_tokens import ConfirmedTokens
 from enforcer.stores.external import protocol
 from enforcer.stores.external.peer import ExternalPeer
@@ -40,6 +40,7 @@ from enforcer.stores.external.protocol import PeerGrant, PeerState, ProtocolViol
 from enforcer.stores.external.retired import RetiredNodes, without_retired
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.interface import ObservesUses
+from enforcer.stores.refusals import make_refusal, merge_answers
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable

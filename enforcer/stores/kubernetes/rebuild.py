@@ -19,11 +19,11 @@ from functools import partial
 from enforcer.model.lease import UNREPORTED, Holder, Lease
 from enforcer.node.session import SLACK_S
 from enforcer.stores import rebuilding
-from enforcer.stores.claims import fence_command
 from enforcer.stores.etcd.records import utc_now
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import StoreState, oldest_leases
 from enforcer.stores.rebuilding import LeaseChanges, RebuildReport, StoreRebuildResult
+from enforcer.stores.refusals import fence_command
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, FencingHint
 

@@ -17,7 +17,7 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import UNREPORTED, Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, NodeRecord
 from enforcer.node.session import SessionFacts
-from enforcer.stores.claims import check_fence, fence_command
+from enforcer.stores.claims import check_fence
 from enforcer.stores.conflict_board import DoubleUse, HasConflictBoard
 from enforcer.stores.interface import (
     EstimatesAbsences,
@@ -47,6 +47,7 @@ from enforcer.stores.kubernetes.records import NodeDisk, NodeSession, lease_iden
 from enforcer.stores.kubernetes.sessions import SessionTracker
 from enforcer.stores.kubernetes.snapshots import KubernetesReader, KubernetesSnapshot
 from enforcer.stores.rebuilding import HasRebuilder
+from enforcer.stores.refusals import fence_command
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.util.errors import EnforcerError, NodeLive
 

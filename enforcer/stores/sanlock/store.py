@@ -46,7 +46,6 @@ from enforcer.stores.claims import (
     check_released,
     guarantee_for_modes,
     judge,
-    make_refusal,
     matching_releases,
     nearby_records,
     stays_clean,
@@ -58,6 +57,7 @@ from enforcer.stores.contact import TracksContact
 from enforcer.stores.etcd.records import utc_now
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.interface import HasPaths, KeepsCleanReleases
+from enforcer.stores.refusals import make_refusal
 from enforcer.stores.retiring import RetiresNodes, check_retire
 from enforcer.stores.rosters import HasRosters
 from enforcer.stores.sanlock import records as sanlock_records

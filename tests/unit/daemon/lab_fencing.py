@@ -19,7 +19,8 @@ from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.lease import Denied, HeldLease, Holder
 from enforcer.settings import FenceAgent, FencingSettings
-from enforcer.stores.claims import NodeLiveness, check_fence, make_refusal
+from enforcer.stores.claims import NodeLiveness, check_fence
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 NEWER = Holder(OTHER.node, "boot-10", "session-10")

@@ -39,7 +39,7 @@ from enforcer.model.disks.resource import Device, Mode, ResourceId, ResourceSet,
 from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, HeldLease, Lease, LeaseStatus, Liveness
 from enforcer.model.lifecycle import LeaseAction
 from enforcer.model.steps import STORE
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError
 from enforcer.util.replace import replace
 

@@ -43,8 +43,8 @@ from enforcer.model.steps import STORE
 from enforcer.model.store_moves import VIEW_VALID_S, remedy_to_follow
 from enforcer.model.versions import UPGRADE_FIRST
 from enforcer.storage.identity.names import is_node_only
-from enforcer.stores.claims import fence_command
 from enforcer.stores.interface import FindsUnleasedUses, LeaseStore
+from enforcer.stores.refusals import fence_command
 from enforcer.stores.rosters import HasRosters
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError

@@ -16,7 +16,7 @@ from enforcer.daemon.requests.volume_messages import reword_use_refusal
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import HeldLease
 from enforcer.model.request_clock import step
-from enforcer.stores.claims import describe_taker
+from enforcer.stores.refusals import describe_taker
 from enforcer.util.clock import boot_ns
 
 POLL_S = 0.25  # while a caller waits for what is in its way

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The last stage: the lease store grants all that the request touches, or names the holder."""
+"""Acquires the leases of all that a request touches, or builds the refusal. ``agreement_stage.py`` calls it."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class LeaseStage:
     async def acquire(self, request: Request) -> Verdict | RetryableRefusal:
         """Acquire the leases. Return the permit with its token, or the refusal with all blockers."""
         device, asked_ns = request.resolved.device, boot_ns()
-        assert device is not None, "can_be_leased has refused it"
+        assert device is not None, "check_leasable has refused it"
         request.unfinished |= request.decision.mode is not RuleMode.AUDIT and not self._leases.is_covered(device)
         takes_over = await purpose_of(request) is Purpose.USE
         outcome = await self._request_lease(request, device, takes_over=takes_over)

@@ -15,13 +15,14 @@ from dataclasses import replace
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied, HeldLease, Lease, Liveness
-from enforcer.stores.claims import make_refusal, may_take_over
+from enforcer.stores.claims import may_take_over
 from enforcer.stores.kubernetes.connection.api import Json
 from enforcer.stores.kubernetes.objects import decoding, label, text, texts
 from enforcer.stores.kubernetes.own_record import ASKS
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import NodeDisk, lease_identity, oldest_leases
 from enforcer.stores.kubernetes.sessions import TAINT
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 from enforcer.util.escape import for_terminal

@@ -28,7 +28,7 @@ from enforcer.model.disks.volumes import METADATA, child_resource
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Denied, Granted, HeldLease, Holder, Liveness
 from enforcer.model.node_state import GateState, GuardLevel, LunGuard
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.rig.disks import Does
 

@@ -14,7 +14,7 @@ from enforcer.daemon.leases.grant.eviction_checks import check_before_eviction
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
 from enforcer.model.lease import Denied, HeldLease, LeaseStatus, Liveness
 from enforcer.model.reservations.roster import RosterMember, RosterRole, boot_of
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from tools.rig.disks import Does
 
 HOST = "db2.lab"

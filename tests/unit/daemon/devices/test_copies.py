@@ -26,7 +26,7 @@ from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.marks import recovery, reservation
 from enforcer.storage.marks.marks import Mark
 from enforcer.storage.marks.mmp import FSCK
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from tools.rig.disks import Does
 from tools.rig.labels import ext4_head
 

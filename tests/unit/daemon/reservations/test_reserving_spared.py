@@ -13,7 +13,7 @@ from lab_waiting import LONG_S, pass_until
 from enforcer.daemon.reservations import membership
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Guarantee
-from enforcer.stores.claims import make_refusal
+from enforcer.stores.refusals import make_refusal
 from tools.rig.array import Array
 
 whole_or_part = pytest.mark.parametrize("resource", [LUN, P1], ids=["WERO", "WEAR"])
