@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Container, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from shlex import quote
@@ -136,7 +137,7 @@ class OldStore:
                 proven = await store.counts.with_proof(me, boots) if isinstance(store, EtcdStore) else None
                 return _OldStoreContents(leases, nodes, await store.fences(), proven)
         stored = TimedCalls(_TIMEOUT_S).call(
-            old.device, lambda: records.load(RecordArea(old.device, old.cluster).read().body)
+            old.device, lambda: records.load(RecordArea(old.device, old.cluster, timed_access=nullcontext).read().body)
         )
         return _OldStoreContents(stored.leases, (), stored.fenced)
 

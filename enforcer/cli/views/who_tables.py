@@ -11,7 +11,7 @@ from rich.text import Text
 
 from enforcer.audit.read.view import parse_time
 from enforcer.audit.sentence import to_local_time
-from enforcer.cli import uncertainty as cli_doubt
+from enforcer.cli import uncertainty as cli_uncertainty
 from enforcer.cli.views.liveness import liveness
 from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell, plain_text
@@ -28,7 +28,7 @@ def render(data: Mapping[str, object]) -> list[RenderableType]:
     leases = mappings(data, "leases")
     if leases:
         renderables.append(_lease_table(leases))
-    elif cli_doubt.uncertainty_reason(data):
+    elif cli_uncertainty.uncertainty_reason(data):
         renderables.append(Text("the leases are not known", style="yellow"))
     else:
         renderables.append(Text("no leases", style="dim"))

@@ -75,7 +75,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
         command: Sequence[str] = (),
         path: str = "",
         schema: int = protocol.SCHEMA,
-        former_names: tuple[str, ...] = (),
+        former_names: tuple[str, ...],
     ) -> None:
         self._former_names = former_names
         self.ttl_s: float | None = None

@@ -35,8 +35,7 @@ from enforcer.stores.kubernetes.nodes import node_label
 from enforcer.stores.kubernetes.nodes.absences import AbsenceEstimator
 from enforcer.stores.kubernetes.nodes.neighbours import NeighbourTracker
 from enforcer.stores.kubernetes.nodes.questions import PodQuestions
-from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness as OwnStanding
-from enforcer.stores.kubernetes.nodes.readiness import is_deposed
+from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness, is_deposed
 from enforcer.stores.kubernetes.nodes.stops import StoreStops
 from enforcer.stores.kubernetes.nodes.taints import TaintWatcher
 from enforcer.stores.kubernetes.own_leases import OwnLeaseSync
@@ -83,7 +82,7 @@ class KubernetesStore(
         self.gone_after_s = deadlines.ttl_s + deadlines.margin_s
         self.api, self.holder = api, holder
         sessions, stops, own = SessionTracker(api, holder), StoreStops(api), OwnRecord(api, holder)
-        self.readiness = OwnStanding(holder, sessions, stops, own, deadlines, run_dir, session)
+        self.readiness = StoreReadiness(holder, sessions, stops, own, deadlines, run_dir, session)
         parts = self._parts = StoreParts(
             holder, DiskLeaseObjects(api, holder.node), sessions, own, stops, self.readiness
         )

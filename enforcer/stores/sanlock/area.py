@@ -39,7 +39,7 @@ import stat
 import struct
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from shlex import quote
@@ -134,9 +134,7 @@ class RecordArea:
     Every call blocks for as long as the disk does, and raises StoreUnavailable.
     """
 
-    def __init__(
-        self, device: str, space: str, timed_access: Callable[[], AbstractContextManager[None]] = nullcontext
-    ) -> None:
+    def __init__(self, device: str, space: str, timed_access: Callable[[], AbstractContextManager[None]]) -> None:
         """Name the area. ``timed_access`` surrounds each single request to the disk."""
         self._timed_access = timed_access
         self.device, self.space = device, space
