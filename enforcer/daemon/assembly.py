@@ -132,7 +132,7 @@ async def assemble(
     outdated_stacks = outdated_wiring.load_state(base)
     devices, naming = await disks_wiring.find_devices(base, kernel, outdated_stacks)
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
-    await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
+    await open_store(base.store, base.store_health, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
     signs = claims_wiring.make_mobility_scanner(base, devices, cib)
     comparer = await contents_wiring.restore_comparer(base, kernel.tables, devices, signs)
@@ -185,7 +185,7 @@ async def assemble(
             pools=pools.watch,
             outdated=outdated.watch,
             inherit=claimant.inherit if claimant else None,
-            doubts=comparer,
+            comparisons=comparer,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
@@ -255,7 +255,7 @@ async def assemble(
         rounds.read_new_disks,
     )
     blockers = BlockerFinder(
-        base.me, base.store, base.store_state, devices.catalogue, rounds.conflicts, leasing.peer_uses
+        base.me, base.store, base.store_health, devices.catalogue, rounds.conflicts, leasing.peer_uses
     ).as_leases
     status = queries_wiring.make_status_verb(view, sections, hold.refresh, files.refresh, warnings.refresh, cib.refresh)
     health = health_wiring.wire(
@@ -288,11 +288,11 @@ async def assemble(
 def _make_control_server(base: Base, features: Feature) -> ControlServer:
     return ControlServer(
         base.run_dir / "control.sock",
-        reading={name: base.store_state.with_fresh_round(verb) for name, verb in features.reading.items()},
+        reading={name: base.store_health.with_fresh_round(verb) for name, verb in features.reading.items()},
         acting=features.acting,
         for_peer=features.for_peer,
         audit=base.recorder.log,
         group=group_id(base.settings.daemon.group),
-        news=base.news,
+        event_publisher=base.event_publisher,
         notice=base.recorder.notice,
     )

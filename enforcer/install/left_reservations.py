@@ -31,7 +31,7 @@ def check(leftovers: StorageLeftovers, socket: Path, report: Callable[[str], Non
         ]
     better = {each.lun: each for each in from_daemon if each.stands}
     _refuse_if_standing(
-        [better.get(each.lun, each) for each in leftovers.remove_keys(only_look=True) if each.stands], report
+        [better.get(each.lun, each) for each in leftovers.remove_keys(dry_run=True) if each.stands], report
     )
 
 

@@ -156,7 +156,7 @@ class Granted:
 class Denied:
     """A refusal by the store, with its reason. ``blocking`` names every blocking lease."""
 
-    standing: LeaseStatus
+    status: LeaseStatus
     reason: str  # one clause, e.g. "held by node-1"; no trailing full stop
     blocking: tuple[HeldLease, ...] = ()
     remedy: str = ""  # the command to type, where there is one

@@ -47,10 +47,10 @@ class LeaseAction(Enum):
     PERMIT = "the use may begin"
     ASK = "ask the store for the set"
     REFUSE = "deny: nothing that the store says is known"
-    FRESHEN = "drop cached blocks, then tell Freshened, and only then permit and publish"
+    MAKE_USABLE = "drop cached blocks, then report MadeUsable, and only then permit and publish"
     PUBLISH = "write the guard's table"
-    LOOK = "count the uses again and open every device exclusively, then tell Looked"
-    RELEASE = "tell the store, then tell Released if it answered"
+    CHECK_USES = "count the uses again and open every device exclusively, then report UsesChecked"
+    RELEASE = "release it in the store, then report Released if it answered"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class LeaseState:
     phase: Phase = Phase.FREE
     token: int = 0  # 0: none
     highest: int = 0  # token ever seen
-    stale: bool = False  # another node may have written since: cached blocks must go before it is used
+    unusable: bool = False  # another node may have written since: cached blocks must go before it is used
     uncertain: bool = False
 
     @property
@@ -100,8 +100,11 @@ class NotGranted:
 
 
 @dataclass(frozen=True, slots=True)
-class CacheDropped:
-    """No cached block is older than the grant, or it was in use here all the time."""
+class MadeUsable:
+    """The lease may admit writers.
+
+    No cached block is older than the grant, or it was in use here all the time.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +139,7 @@ class Released:
     """The store answered that it does not know this token any more."""
 
 
-Event = Asked | StoreGranted | NotGranted | CacheDropped | Adopted | StoreRead | Unused | UsesChecked | Released
+Event = Asked | StoreGranted | NotGranted | MadeUsable | Adopted | StoreRead | Unused | UsesChecked | Released
 Step = tuple[LeaseState, tuple[LeaseAction, ...]]
 _NOTHING: tuple[LeaseAction, ...] = ()
 _PUBLISH = (LeaseAction.PUBLISH,)
@@ -146,37 +149,40 @@ def step(state: LeaseState, event: Event) -> Step:
     """Return the next state and its actions. An event that does not fit the state changes nothing."""
     match event:
         case Asked(session_live, waived):
-            if state.live and not state.stale and (session_live or waived):
+            if state.live and not state.unusable and (session_live or waived):
                 return state, (LeaseAction.PERMIT,)
             free = state.phase is Phase.FREE
             return (replace(state, phase=Phase.ACQUIRING) if free else state), (LeaseAction.ASK,)
         case StoreGranted(token, fresh, idle, reserves):
             unsure = (fresh and (idle or not state.live)) or (reserves and not state.live)
-            return _after_grant(state, token, stale=state.stale or unsure)
+            return _after_grant(state, token, unusable=state.unusable or unsure)
         case NotGranted():
             return (replace(state, phase=Phase.FREE) if state.phase is Phase.ACQUIRING else state), _NOTHING
-        case CacheDropped():
-            return (replace(state, stale=False), _PUBLISH) if state.phase is not Phase.FREE else (state, _NOTHING)
+        case MadeUsable():
+            return (replace(state, unusable=False), _PUBLISH) if state.phase is not Phase.FREE else (state, _NOTHING)
         case Adopted(token, idle):
-            return _after_lease_seen(state, token, stale=idle)
+            return _after_lease_seen(state, token, unusable=idle)
         case StoreRead(token):
-            return _after_lease_gone(state) if token is None else _after_lease_seen(state, token, stale=True)
+            return _after_lease_gone(state) if token is None else _after_lease_seen(state, token, unusable=True)
         case Unused():
             if state.live:
-                return replace(state, phase=Phase.CLOSING, uncertain=False), (LeaseAction.PUBLISH, LeaseAction.LOOK)
+                return replace(state, phase=Phase.CLOSING, uncertain=False), (
+                    LeaseAction.PUBLISH,
+                    LeaseAction.CHECK_USES,
+                )
             held = state.phase in (Phase.CLOSING, Phase.TAKEN_OVER)
-            return state, (LeaseAction.PUBLISH, LeaseAction.LOOK) if held else _NOTHING
+            return state, (LeaseAction.PUBLISH, LeaseAction.CHECK_USES) if held else _NOTHING
         case UsesChecked(unused):
             return _after_use_check(state, unused)
         case Released():
             return LeaseState(highest=state.highest), _PUBLISH
 
 
-def _after_grant(state: LeaseState, token: int, *, stale: bool) -> Step:
+def _after_grant(state: LeaseState, token: int, *, unusable: bool) -> Step:
     if token < state.highest:
         return _after_stale_token(state, token), (LeaseAction.REFUSE, LeaseAction.PUBLISH)
-    after = LeaseState(Phase.LIVE, token, token, stale)
-    return after, (LeaseAction.FRESHEN, LeaseAction.PERMIT, LeaseAction.PUBLISH) if stale else (
+    after = LeaseState(Phase.LIVE, token, token, unusable)
+    return after, (LeaseAction.MAKE_USABLE, LeaseAction.PERMIT, LeaseAction.PUBLISH) if unusable else (
         LeaseAction.PERMIT,
         LeaseAction.PUBLISH,
     )
@@ -189,12 +195,12 @@ def _after_lease_gone(state: LeaseState) -> Step:
     return replace(state, phase=Phase.TAKEN_OVER, uncertain=True), _PUBLISH
 
 
-def _after_lease_seen(state: LeaseState, token: int, *, stale: bool) -> Step:
-    """Handle a store that has a lease of ours. ``stale`` applies if we knew of none."""
+def _after_lease_seen(state: LeaseState, token: int, *, unusable: bool) -> Step:
+    """Handle a store that has a lease of ours. ``unusable`` applies if we knew of none."""
     if token < state.highest:
         return _after_stale_token(state, token), _PUBLISH
     if state.phase in (Phase.FREE, Phase.ACQUIRING):
-        return LeaseState(Phase.LIVE, token, token, stale), _PUBLISH
+        return LeaseState(Phase.LIVE, token, token, unusable), _PUBLISH
     return replace(state, token=token, highest=token), _PUBLISH
 
 

@@ -111,7 +111,7 @@ class DeviceGuard:
     rule: str = ""
     default: str = ""
     reason: str = ""
-    trouble: str = ""  # why no lease of the device would keep other nodes off
+    problem: str = ""  # why no lease of the device would keep other nodes off
     enforced_by: Rule | None = None  # the first rule that enforces, although a default may be stricter
 
 
@@ -322,7 +322,7 @@ def decide_guard(policy: Policy, device: Device, facts: PolicyFacts = NO_FACTS) 
         rule=strictest.rule,
         default=strictest.default,
         reason=strictest.reason,
-        trouble=next(nameless, ""),
+        problem=next(nameless, ""),
         enforced_by=next(enforcing, None),
     )
 
@@ -374,7 +374,7 @@ def apply_guard(decision: Decision, guarding: DeviceGuard, problem: str = "") ->
     A guarded device needs its lease for every use, also for those that no rule lists or that a rule lets pass.
     ``problem`` is why no lease can be taken.
     """
-    problem = problem or guarding.trouble
+    problem = problem or guarding.problem
     if decision.action is PolicyVerdict.PERMIT and guarding.guarded:
         decision = replace(
             decision,

@@ -31,7 +31,7 @@ _GPT = b"EFI PART"
 _PLAIN = frozenset({0x00, 0x07, 0x0B, 0x0C, 0x83, 0x8E, 0xEF, 0xFD})
 
 
-def drop_caches(disks: DiskAccess, dev: DevNum) -> None:
+def flush_and_drop(disks: DiskAccess, dev: DevNum) -> None:
     """Write back and drop the cached blocks of one device (BLKFLSBUF, block/ioctl.c). Needs CAP_SYS_ADMIN.
 
     Dirty blocks of it are written first: call it only under a live lease, and before anything is mounted.

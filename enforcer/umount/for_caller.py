@@ -38,14 +38,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("within_s", type=float, help="for all steps together")
     options = parser.parse_args(arguments)
     leave_directory()
-    scene = _scene(options.caller)
-    mount = next((each for each in scene.mounts.own if each.id == options.mount), None)
+    mount_snapshot = _scene(options.caller)
+    mount = next((each for each in mount_snapshot.mounts.own if each.id == options.mount), None)
     if mount is None:
         return 0  # it is gone
     if options.what == "report":
-        _send_result(blockers=planner.find_blockers((mount,), scene))
+        _send_result(blockers=planner.find_blockers((mount,), mount_snapshot))
         return 0
-    _stop_blockers(mount, scene, UmountOptions(options.within_s, options.what == "migrate"))
+    _stop_blockers(mount, mount_snapshot, UmountOptions(options.within_s, options.what == "migrate"))
     return 0
 
 
@@ -55,10 +55,10 @@ def _scene(caller: int) -> MountSnapshot:
     return MountSnapshot(NamespaceMounts(read_all(proc, pids)), pids, caller=str(caller))
 
 
-def _stop_blockers(mount: Mount, scene: MountSnapshot, wish: UmountOptions) -> None:
-    end_s = time.monotonic() + wish.within_s
+def _stop_blockers(mount: Mount, mount_snapshot: MountSnapshot, options: UmountOptions) -> None:
+    end_s = time.monotonic() + options.within_s
     try:
-        plan = planner.make((mount,), scene, wish)
+        plan = planner.make((mount,), mount_snapshot, options)
     except EnforcerError as error:
         _send_result(why=str(error))
         return
@@ -68,7 +68,7 @@ def _stop_blockers(mount: Mount, scene: MountSnapshot, wish: UmountOptions) -> N
     run = PlanExecutor(
         lambda _: None,
         lambda: time.monotonic() > end_s,
-        lambda: planner.find_blockers((mount,), _scene(int(scene.caller))),
+        lambda: planner.find_blockers((mount,), _scene(int(mount_snapshot.caller))),
         _STEP_S,
     )
     outcome = run.stop_blockers(plan, mount.id)

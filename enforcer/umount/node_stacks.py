@@ -62,12 +62,12 @@ class NodeStacks:
     def __init__(
         self,
         snapshot: DaemonSnapshot,
-        scene: MountSnapshot,
+        mount_snapshot: MountSnapshot,
         ending: Collection[DevNum],
         disks: DiskAccess,
         ask: managers.Ask,
     ) -> None:
-        self._snapshot, self._scene, self._root, self._ending = snapshot, scene, scene.root, ending
+        self._snapshot, self._scene, self._root, self._ending = snapshot, mount_snapshot, mount_snapshot.root, ending
         self._disks, self._ask = disks, ask
         self.leased = ResourceSet(snapshot.leases)
         self._users: dict[DevNum, list[str]] = {}

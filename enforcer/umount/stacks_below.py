@@ -58,11 +58,11 @@ class ReleaseTarget(NamedTuple):
     mounts: tuple[Mount, ...] = ()  # whose filesystems end
 
     @classmethod
-    def from_mounts(cls, tops: Collection[Mount], scene: MountSnapshot) -> ReleaseTarget:
-        ending = places.with_those_below(tops, scene.mounts.own)
-        staying = {mount.dev for mount in scene.mounts.own if mount not in ending}
+    def from_mounts(cls, tops: Collection[Mount], mount_snapshot: MountSnapshot) -> ReleaseTarget:
+        ending = places.with_those_below(tops, mount_snapshot.mounts.own)
+        staying = {mount.dev for mount in mount_snapshot.mounts.own if mount not in ending}
         gone = tuple(mount for mount in ending if mount.dev not in staying)
-        return cls(frozenset(dev for mount in gone for dev in devices_of(scene.root, mount)), gone)
+        return cls(frozenset(dev for mount in gone for dev in devices_of(mount_snapshot.root, mount)), gone)
 
     def is_plain(self, root: Path) -> bool:
         """Return True if there are only disks and their partitions, or no devices at all."""
@@ -72,20 +72,20 @@ class ReleaseTarget(NamedTuple):
 
 
 def unmounted_target(
-    typed: str, subject: UseSubject, scene: MountSnapshot, site: ReleaseContext
+    typed: str, subject: UseSubject, mount_snapshot: MountSnapshot, context: ReleaseContext
 ) -> ReleaseTarget | None:
     """Find the devices for a target that is not mounted: a device, or a directory of fstab.
 
     Return None if it is mounted, or means nothing. Raises EnforcerError.
     """
-    mounts, root = scene.mounts, scene.root
+    mounts, root = mount_snapshot.mounts, mount_snapshot.root
     in_use = {dev for mount in mounts.own for dev in devices_of(root, mount)}
     if subject.devices:
         return None if subject.devices & in_use else ReleaseTarget(subject.devices)
-    line = site.line_of(typed)
+    line = context.line_of(typed)
     if line is None or any(x.target == os.fsencode(line.target) and x.fstype != "autofs" for x in mounts.own):
         return None
-    for path in site.devices_of(line):  # an earlier stop may have taken the upper layers
+    for path in context.devices_of(line):  # an earlier stop may have taken the upper layers
         if dev := mounts.locate(os.fsencode(path))[1]:
             return ReleaseTarget(frozenset({dev}))
     message = for_terminal(f"{line.target} is not mounted here, and {line.source} is not there", 1024)
@@ -95,18 +95,20 @@ def unmounted_target(
 class StacksBelow:
     """Plans the release of what lies below some devices. Methods raise EnforcerError."""
 
-    def __init__(self, below: ReleaseTarget, site: ReleaseContext, within_s: float, root: Path) -> None:
-        self._below, self._site, self._within_s, self._root = below, site, within_s, root
+    def __init__(self, below: ReleaseTarget, context: ReleaseContext, within_s: float, root: Path) -> None:
+        self._below, self._site, self._within_s, self._root = below, context, within_s, root
         self._tops: dict[DevNum, Device] | None = None
 
-    def plan(self, scene: MountSnapshot, *, is_unmounted: bool = False) -> ReleasePlan:
+    def plan(self, mount_snapshot: MountSnapshot, *, is_unmounted: bool = False) -> ReleasePlan:
         daemon_snapshot = self._site.ask()
-        planned = self._plan(daemon_snapshot, scene, is_unmounted=is_unmounted)
+        planned = self._plan(daemon_snapshot, mount_snapshot, is_unmounted=is_unmounted)
         if planned.steps and (outdated := self._site.outdated()):  # that question takes longer
-            return self._plan(replace(daemon_snapshot, outdated=outdated), scene, is_unmounted=is_unmounted)
+            return self._plan(replace(daemon_snapshot, outdated=outdated), mount_snapshot, is_unmounted=is_unmounted)
         return planned
 
-    def _plan(self, daemon_snapshot: DaemonSnapshot, scene: MountSnapshot, *, is_unmounted: bool) -> ReleasePlan:
+    def _plan(
+        self, daemon_snapshot: DaemonSnapshot, mount_snapshot: MountSnapshot, *, is_unmounted: bool
+    ) -> ReleasePlan:
         below = self._below
         found = {each.dev: each for each in daemon_snapshot.devices if each.dev in below.devices}
         if self._tops is None:
@@ -115,7 +117,11 @@ class StacksBelow:
         tops = [dev for dev, each in found.items() if dev in self._tops and each.aliases == self._tops[dev].aliases]
         ending = () if is_unmounted else {mount.dev for mount in below.mounts}
         node = NodeStacks(
-            daemon_snapshot, scene, ending, DiskAccess(root=scene.root), lambda x: managers.output(x, _PACEMAKER_S)
+            daemon_snapshot,
+            mount_snapshot,
+            ending,
+            DiskAccess(root=mount_snapshot.root),
+            lambda x: managers.output(x, _PACEMAKER_S),
         )
         pools = [*node.zfs_pools([*dict.fromkeys(filter(None, map(zfs_pool_of, below.mounts)))])]
         return release_planner.plan(tops, pools, node, self._within_s)
@@ -132,7 +138,7 @@ class StacksBelow:
     def carry_out(
         self,
         confirmed: ReleasePlan,
-        scene: Callable[[], MountSnapshot],
+        mount_snapshot: Callable[[], MountSnapshot],
         report: Callable[[str], None],
         is_interrupted: Callable[[], bool],
     ) -> ReleaseResult:
@@ -142,7 +148,7 @@ class StacksBelow:
         """
 
         def plan() -> ReleasePlan:
-            return self.plan(scene(), is_unmounted=True)
+            return self.plan(mount_snapshot(), is_unmounted=True)
 
         releasing = ReleaseExecutor(plan, self._site.ask, run_command, report, is_interrupted)
         return releasing.carry_out(confirmed, self._within_s)

@@ -214,7 +214,7 @@ async def conversation(store: LeaseStore) -> list[object]:
         if isinstance(answer, Granted):
             said.append([answer.token, answer.fresh, *map(lease, answer.leases)])
             return answer.token
-        said.append([answer.standing, *(f"{held.liveness}: {lease(held.lease)}" for held in answer.blocking)])
+        said.append([answer.status, *(f"{held.liveness}: {lease(held.lease)}" for held in answer.blocking)])
         return 0
 
     await store.open()

@@ -103,7 +103,7 @@ class BlockNode:
     async def judge(self, asked=None):
         """The verdict about a request, by default an open of sdb for writing."""
         self.intent, verdict = await self.court.judging(asked or entry())
-        self.node.leases.taking.end_permit(5)
+        self.node.leases.acquirer.end_permit(5)
         return verdict
 
     async def map(self, uid, claim="vm", dev=SECOND):

@@ -146,7 +146,7 @@ class KubernetesCluster(Cluster):
 
 def refused(answer, standing=LeaseStatus.ELSEWHERE):
     """The reason of a refusal."""
-    assert isinstance(answer, Denied) and answer.standing is standing, answer
+    assert isinstance(answer, Denied) and answer.status is standing, answer
     return answer.reason
 
 

@@ -110,7 +110,7 @@ class Host(Machine):
         assert isinstance(granted, Granted), granted
         for name in names:
             self.count(name)
-        self.leases.taking.end_permit(1)
+        self.leases.acquirer.end_permit(1)
         return granted
 
     def leave_sysfs(self, name):
@@ -127,7 +127,7 @@ class Host(Machine):
 
     async def held(self):
         """Try to give everything back, and count what is left in the store."""
-        await self.leases.releases.release_unused()
+        await self.leases.releaser.release_unused()
         return len(await self.store.leases())
 
     async def leak(self, name, comm="node_exporter"):

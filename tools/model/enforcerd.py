@@ -21,10 +21,10 @@ from enforcer.model.lease import Lease
 from enforcer.model.lifecycle import (
     Adopted,
     Asked,
-    CacheDropped,
     Event,
     LeaseAction,
     LeaseState,
+    MadeUsable,
     NotGranted,
     Phase,
     Released,
@@ -65,7 +65,7 @@ def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             yield from _ask(world, n, scenario)
         if _idle(node, scenario):
             _, actions = _step(node, Unused())
-            if LeaseAction.LOOK in actions:
+            if LeaseAction.CHECK_USES in actions:
                 yield "enforcerd: finds that nothing uses it", world.having(n, node._replace(doing="close"))
         yield from _reconcile(world, n, scenario)
 
@@ -85,14 +85,14 @@ def _step(node: Node, event: Event) -> tuple[Node, tuple[LeaseAction, ...]]:
     life, actions = _step_of(node.life, event)
     node = node._replace(life=life)
     return (
-        _published(node) if LeaseAction.PUBLISH in actions and LeaseAction.FRESHEN not in actions else node
+        _published(node) if LeaseAction.PUBLISH in actions and LeaseAction.MAKE_USABLE not in actions else node
     ), actions
 
 
 def _published(node: Node) -> Node:
     life = node.life
     closing = life.phase in (Phase.CLOSING, Phase.TAKEN_OVER)
-    entry = Entry.FREE if life.stale else Entry.LIVE if life.live else Entry.CLOSING if closing else Entry.FREE
+    entry = Entry.FREE if life.unusable else Entry.LIVE if life.live else Entry.CLOSING if closing else Entry.FREE
     return node._replace(entry=entry, shared=entry is Entry.LIVE and node.mode is Mode.CW)
 
 
@@ -181,7 +181,7 @@ def _answered(world: World, n: int, scenario: Scenario) -> World:
     alone = shared and not late
     idle = _idle(node, scenario) or alone
     life, actions = _step_of(node.life, StoreGranted(token, fresh or alone, idle))
-    stale = LeaseAction.FRESHEN in actions
+    stale = LeaseAction.MAKE_USABLE in actions
     known = effective_mode(node.mode, mode, fresh=stale) if _held(node) else mode
     node = node._replace(life=life, mode=known)
     node = node if stale else _published(node)
@@ -204,9 +204,9 @@ def _permitted(world: World, n: int) -> World:
     if world.disk.highest:
         world = world._replace(disk=world.disk._replace(highest=token))
     node = world.nodes[n]._replace(doing="")
-    if node.life.stale:
+    if node.life.unusable:
         others = any(g.node != n and g.mode is Mode.CW for g in world.disk.granted)
-        node = _step(node._replace(old=others), CacheDropped())[0]
+        node = _step(node._replace(old=others), MadeUsable())[0]
     return world.having(n, _published(node._replace(use=max(node.use, 1), permit=node.use < 2)))
 
 
@@ -218,10 +218,10 @@ def _scan(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             yield "a scan sees the use", world.having(n, node._replace(scan=node.life.token))
         return
     granted = 0 if "old-finding" in scenario.breaks else node.life.token
-    if node.life.stale and is_sufficient(
+    if node.life.unusable and is_sufficient(
         InUse(node.scan), token=node.life.token, granted_ns=granted, requested=node.permit
     ):
-        node = _step(node, CacheDropped())[0]
+        node = _step(node, MadeUsable())[0]
     yield "the scan ends", world.having(n, node._replace(scan=0))
 
 

@@ -252,7 +252,7 @@ def _ranked(node: Node, rank: dict[int, int]) -> Node:
         sure=rank[node.sure],
         told=rank[node.told],
         scan=rank[node.scan],
-        life=LeaseState(life.phase, rank[life.token], rank[life.highest], life.stale, life.uncertain),
+        life=LeaseState(life.phase, rank[life.token], rank[life.highest], life.unusable, life.uncertain),
         answer=node.answer and node.answer._replace(token=rank[node.answer.token]),
         renewal=node.renewal and (node.renewal[0], rank[node.renewal[1]]),
     )

@@ -66,17 +66,19 @@ MUTANTS = (
         "table-not-closed-first",
         "Nothing new starts while a lease is being given back.",
         "enforcer/model/lifecycle.py",
-        "                return replace(state, phase=Phase.CLOSING, uncertain=False), "
-        "(LeaseAction.PUBLISH, LeaseAction.LOOK)\n",
-        "                return replace(state, phase=Phase.CLOSING, uncertain=False), (LeaseAction.LOOK,)\n",
+        "return replace(state, phase=Phase.CLOSING, uncertain=False), (\n"
+        "                    LeaseAction.PUBLISH,\n"
+        "                    LeaseAction.CHECK_USES,\n"
+        "                )",
+        "return replace(state, phase=Phase.CLOSING, uncertain=False), (LeaseAction.CHECK_USES,)",
         MODEL,
     ),
     Mutant(
         "grant-not-freshened",
         "Blocks that another node has changed are not read from the cache.",
         "enforcer/model/lifecycle.py",
-        "    after = LeaseState(Phase.LIVE, token, token, stale)\n",
-        "    stale = False\n    after = LeaseState(Phase.LIVE, token, token, stale)\n",
+        "    after = LeaseState(Phase.LIVE, token, token, unusable)\n",
+        "    unusable = False\n    after = LeaseState(Phase.LIVE, token, token, unusable)\n",
         MODEL,
     ),
     Mutant(

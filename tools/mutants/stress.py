@@ -117,8 +117,8 @@ STORAGE_MUTANTS = (
         "veto-off",
         "The mark of a node that asks nobody refuses both nodes, and the storage sees no write.",
         "enforcer/daemon/leases/grant/disk_checks.py",
-        "reads_marks = stale and not in_use",
-        "reads_marks = stale and in_use",
+        "reads_marks = unusable and not in_use",
+        "reads_marks = unusable and in_use",
         "tests/vm/disks/test_vetoes.py::test_a_stranger_on_the_disk_is_refused_by_name",
     ),
 )

@@ -64,9 +64,9 @@ def _list(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    if trouble := text(data, "trouble", 1024):
+    if problem := text(data, "trouble", 1024):
         here = ", ".join(map(for_terminal, mapping(data, "held"))) or "nothing"
-        raise EnforcerError(f"cannot list the leases of other nodes: {trouble}", hint=f"this node holds {here}")
+        raise EnforcerError(f"cannot list the leases of other nodes: {problem}", hint=f"this node holds {here}")
     leases = [_columns(lease) for lease in mappings(data, "leases")]
     if not leases:
         output.line("no node holds a named lease")

@@ -149,13 +149,13 @@ class StartChecker:
 
 
 def _reason_and_remedy(
-    doubted: UnvouchedRequest, resource: str, state: ClusterState, configuration: CibConfiguration
+    unvouched: UnvouchedRequest, resource: str, state: ClusterState, configuration: CibConfiguration
 ) -> tuple[str, str]:
     """Return the end of the message, and a remedy.
 
     A real refusal's remedy is meant for that moment, not for the set-up.
     """
-    opinion, when = doubted.opinion, doubted.when and f" {doubted.when}"
+    opinion, when = unvouched.opinion, unvouched.when and f" {unvouched.when}"
     if not opinion.objects:
         return f"{when}: the store sqlite refuses a disk for which Pacemaker does not vouch", _SHARE_A_STORE
     if opinion.resource == resource:

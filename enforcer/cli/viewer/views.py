@@ -50,9 +50,9 @@ class _LogScan:
 
     seen: LeaseSightings
     outages: OutageTracker
-    doings: ActivityCollector
+    activity: ActivityCollector
     scope: ScanScope = field(default_factory=ScanScope)
-    summing: SummaryCollector = field(default_factory=SummaryCollector)
+    summary: SummaryCollector = field(default_factory=SummaryCollector)
     trials: ReadinessCollector = field(default_factory=ReadinessCollector)
     latest: LatestRecords = field(default_factory=LatestRecords)
 
@@ -90,7 +90,7 @@ def run(options: Namespace, output: Output) -> int:
     ok, top, shows = True, len(blocks), False  # shows: the answer rests on records, not on their absence
     if "summary" in views:
         double = _double_uses(scan.seen, options, wanted)
-        summary, places = scan.summing.result(), scan.seen.mount_points
+        summary, places = scan.summary.result(), scan.seen.mount_points
         found |= {**asdict(summary), "double_uses": double, "mount_points": places}
         blocks += view_blocks.summary_blocks(summary, double=list(double), mount_points=places, complete=not unread)
         shows = bool(double or summary.effects["refuse"] or summary.effects["would-refuse"])
@@ -104,12 +104,12 @@ def run(options: Namespace, output: Output) -> int:
         shows = shows or any(each.overlaps for each in held.luns)
         at = top if any(each.overlaps for each in held.luns) else len(blocks)  # the worst news comes first
         leases = bool(masks or options.at) or len(held.luns) == 1
-        mounts, commands = scan.doings.mounts({each.lun for each in held.luns}), sorted(scan.doings.commands)
+        mounts, commands = scan.activity.mounts({each.lun for each in held.luns}), sorted(scan.activity.commands)
         found |= {"mounts": [x._asdict() for x in mounts], "commands": [x._asdict() for x in commands]}
         overlapping = {each.lun for each in held.luns if each.overlaps}
         blocks[at:at] = activity_blocks(mounts, commands, overlapping, 200 if options.html else 10)
         blocks[at:at] = view_blocks.timeline_blocks(
-            held, leases=leases, complete=not unread, page=bool(options.html), volumes=scan.doings.volume_names()
+            held, leases=leases, complete=not unread, page=bool(options.html), volumes=scan.activity.volume_names()
         )
     rules = names or scan.trials.unready() if "ready" in views else []
     for rule, against, enforces in _objections(rules, scan.trials, options.socket):
@@ -162,7 +162,7 @@ def _scan_logs(options: Namespace, logs: SelectedLogs, views: Sequence[str], wan
         from enforcer.audit.history.replay import JudgedLine
 
         shape = make_dataclass("WholeLine", (), bases=(JudgedLine, NotedLine))
-    takers = [each.add for view, each in (("summary", scan.summing), ("ready", scan.trials)) if view in views]
+    takers = [each.add for view, each in (("summary", scan.summary), ("ready", scan.trials)) if view in views]
     unused: tuple[str, ...] = (
         () if "summary" in views else ("latency_us",) if takers else ("latency_us", "caller", "id", "rule")
     )

@@ -45,23 +45,23 @@ class PublishedUses:
         self._attribute = attribute
         self._starts: dict[tuple[int, str], _PendingStart] = {}  # by agent and resource
 
-    async def amend(self, opinion: Opinion, picture: ClusterContext, use: UseQuery) -> Opinion:
+    async def amend(self, opinion: Opinion, context: ClusterContext, use: UseQuery) -> Opinion:
         """Return an objection to a start, better advice, or the opinion as it is."""
-        if not opinion.objects and (resource := uses_elsewhere.exclusive_start(picture, use)):
-            return await self._against_start(picture, use, resource) or opinion
-        if use.tid and uses_elsewhere.needs_store(picture, use, opinion):
-            return uses_elsewhere.with_manual_advice(picture, use, opinion, await self._read(use))
+        if not opinion.objects and (resource := uses_elsewhere.exclusive_start(context, use)):
+            return await self._against_start(context, use, resource) or opinion
+        if use.tid and uses_elsewhere.needs_store(context, use, opinion):
+            return uses_elsewhere.with_manual_advice(context, use, opinion, await self._read(use))
         return opinion
 
-    async def _against_start(self, picture: ClusterContext, use: UseQuery, resource: str) -> Opinion | None:
+    async def _against_start(self, context: ClusterContext, use: UseQuery, resource: str) -> Opinion | None:
         now_s = boot_ns() / 1e9
         self._starts = {key: each for key, each in self._starts.items() if now_s - each.asked_s < _FORGET_S}
-        start = self._starts.setdefault((picture.caller.pid, resource), _PendingStart(now_s))
+        start = self._starts.setdefault((context.caller.pid, resource), _PendingStart(now_s))
         start.asked_s = now_s
-        fresh = start.uses if start.clear_in is picture.state else await self._read(use)
+        fresh = start.uses if start.clear_in is context.state else await self._read(use)
         start.uses |= fresh
-        found = uses_elsewhere.find_other_user(picture, use, start.uses)
-        start.clear_in = None if found else picture.state
+        found = uses_elsewhere.find_other_user(context, use, start.uses)
+        start.clear_in = None if found else context.state
         if found is None:
             return None
         node, disk = found
@@ -72,7 +72,7 @@ class PublishedUses:
         # If the value has vanished, only a new read of Pacemaker can show whether its node has left in good order.
         kind = (
             TransientObjection
-            if now_s - start.began_s < _PUBLISH_DELAY_S and uses_elsewhere.find_other_user(picture, use, fresh)
+            if now_s - start.began_s < _PUBLISH_DELAY_S and uses_elsewhere.find_other_user(context, use, fresh)
             else Opinion
         )
         return kind(OpinionKind.OBJECTS, message, remedy, node, resource, may_pass=True, is_for_agent=True)

@@ -82,7 +82,7 @@ class CacheInvalidator:
             and any(r.lun == lun for r in device.resources)
             and not all(most_specific(ours, r) is not None for r in device.resources)
         ]
-        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
+        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.flush_and_drop, self._disks, d.dev)) for d in cached]
         tables = self._partitions.questions(lun, starts) if DeviceLayers.DISKS in layers else []
         answers = await self._disks.ask_batch([*drops, *extra_reads, *tables], in_order=len(drops))
         for device, failed in zip(cached, answers, strict=False):
@@ -105,7 +105,7 @@ class CacheInvalidator:
         }
         upper_first = sorted(overlapping.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
         cached = await asyncio.to_thread(self._possibly_cached, upper_first)
-        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
+        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.flush_and_drop, self._disks, d.dev)) for d in cached]
         for device, failed in zip(cached, await self._disks.ask_batch(drops, in_order=len(drops)), strict=False):
             if failed is not None and (problem := await self._drop_problem(device, failed)):
                 return problem
@@ -140,7 +140,7 @@ class CacheInvalidator:
             for device in await asyncio.to_thread(self._possibly_cached, self._devices.catalogue.on_lun(lun)[::-1]):
                 if not self._uses.is_busy(device.dev) and not self._should_skip(device):
                     with contextlib.suppress(OSError, EnforcerError):
-                        await asyncio.to_thread(caches.drop_caches, self._disks, device.dev)
+                        await asyncio.to_thread(caches.flush_and_drop, self._disks, device.dev)
         finally:
             self._dropping.pop(lun, None)
 

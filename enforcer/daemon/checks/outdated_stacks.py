@@ -145,9 +145,11 @@ class OutdatedWatch:
 
         A grant is newer than a list from the store that shows another holder.
         """
-        grips = self._devices.table.leases
-        held = most_specific(grips, resource)
-        return held is not None and grips[held].state is GuardLeaseState.LIVE and not grips[held].read_only
+        guard_leases = self._devices.table.leases
+        held = most_specific(guard_leases, resource)
+        return (
+            held is not None and guard_leases[held].state is GuardLeaseState.LIVE and not guard_leases[held].read_only
+        )
 
     def _may_run(self, dev: DevNum) -> bool:
         """Return True if a device or one below it may have a use that is no reader. It reads no disk."""

@@ -232,9 +232,10 @@ class PathChecks:
     def _may_be_written(self, path: DiskPath) -> bool:
         """Return True if programs may write through the path under a lease, and a rule enforces."""
         luns, devices = self._luns(path), self._devices
-        grips = [grip for r, grip in devices.table.leases.items() if r.lun in luns]
+        guard_leases = [guard_lease for r, guard_lease in devices.table.leases.items() if r.lun in luns]
         used = any(device.in_use for lun in luns for device in devices.catalogue.on_lun(lun))
-        if not any(used or not grip.stale for grip in grips):  # an older use writes before its lease is usable
+        # An older use writes before its lease is usable.
+        if not any(used or not guard_lease.unusable for guard_lease in guard_leases):
             return False
         rules = [devices.known[device.dev].guarding for lun in luns for device in devices.catalogue.on_lun(lun)]
         return not devices.known[path.dev].device.system and any(each.guarded and not each.audit for each in rules)

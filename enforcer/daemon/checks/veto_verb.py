@@ -21,10 +21,10 @@ class VetoVerb:
         self,
         cleans: CleanReleases,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        vetoes: MarkChecker,
+        mark_checker: MarkChecker,
     ) -> None:
         self._clean_releases, self._notice = cleans, notice
-        self._mark_checker = vetoes
+        self._mark_checker = mark_checker
 
     async def clear(self, request: Mapping[str, object]) -> dict[str, object]:
         """Delete the records of the resources that the request names, and excuse their marks.

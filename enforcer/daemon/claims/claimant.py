@@ -47,7 +47,7 @@ class DiskClaimer:
         here: str,
         devices: Devices,
         policy: CurrentPolicy,
-        signs: MobilityScanner,
+        mobility: MobilityScanner,
         file: ClaimFile,
         members: Callable[[], Awaitable[Sequence[NodeRecord]]],
         *,
@@ -60,7 +60,7 @@ class DiskClaimer:
         """
         self._members, self._members_due_ns = members, 0
         self._here, self._devices, self._policy = here, devices, policy
-        self._signs, self._file, self._has_pods = signs, file, has_pods
+        self._mobility, self._file, self._has_pods = mobility, file, has_pods
         self._luns = OwnLuns(devices)
         self._claims = StoredClaims()
         self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
@@ -113,7 +113,7 @@ class DiskClaimer:
         absent = (
             self._awaited.intersection(self._claims.contents) - (await self._devices.publication.published_async()).luns
         )
-        ids = await self._signs.content_of(lun) if absent else ()
+        ids = await self._mobility.content_of(lun) if absent else ()
         return min((x for x in absent if not self._claims.contents[x].isdisjoint(ids)), default="")
 
     async def _make_private(self, luns: Iterable[str]) -> None:
@@ -139,23 +139,25 @@ class DiskClaimer:
             others = (each for each in await reader.nodes() if each.holder.node != self._here)
             free -= {lun for record in others for lun in new.intersection(record.luns)}
         if free or self._claims.contents:
-            await self._signs.refresh()
-        signs, self._awaited = self._signs.found, self._awaited - listed
+            await self._mobility.refresh()
+        mobility, self._awaited = self._mobility.found, self._awaited - listed
         # A line whose disk has fallen off, or whose volume is not active, still needs that disk at the next boot.
         missed = self._missing_boot_luns()
-        absent, booted = self._claims.lasting - listed - luns.system, signs.booted | missed
+        absent, booted = self._claims.lasting - listed - luns.system, mobility.booted | missed
         stay = self._expected_back(absent) | (absent & missed)
         default = self._policy.now.defaults.multi_attached
         if default is not MultiAttached.LEASE:
             self._claims = self._claims._replace(upgraded=frozenset())
         halves = self._note_shared_pools(free) if default is MultiAttached.LEASE else frozenset()
         moving = (
-            halves | ((free & self._claims.listed.keys()) - private) | (signs.remote - booted - self._claims.upgraded)
+            halves
+            | ((free & self._claims.listed.keys()) - private)
+            | (mobility.remote - booted - self._claims.upgraded)
         )
-        self._movable = frozenset(free & (moving | signs.managed) if default is MultiAttached.LEASE else ())
+        self._movable = frozenset(free & (moving | mobility.managed) if default is MultiAttached.LEASE else ())
         self._wanted = (stay | free | luns.system) - self._movable
-        guarded_next = signs.managed if default is MultiAttached.REFUSE else frozenset()  # if the claim has ended
-        may_move = free - signs.stacked if self._has_pods else guarded_next
+        guarded_next = mobility.managed if default is MultiAttached.REFUSE else frozenset()  # if the claim has ended
+        may_move = free - mobility.stacked if self._has_pods else guarded_next
         self._lasting = self._wanted - ((may_move - booted) | luns.enforced) | luns.system
         self._ended_before = self._ending
         if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
@@ -179,7 +181,7 @@ class DiskClaimer:
         They count as listed by those nodes, so they stay leased while the shared one is absent.
         """
         listed, found = self._claims.listed, dict[str, frozenset[str]]()
-        for pool in self._signs.found.pools:
+        for pool in self._mobility.found.pools:
             nodes = frozenset(x for lun in pool for x in (*listed.get(lun, ()), *self._luns.seen.get(lun, ())))
             found |= {lun: nodes | found.get(lun, nodes) for lun in pool & free if nodes}
         if any(listed.get(lun) != nodes for lun, nodes in found.items()):
@@ -191,8 +193,8 @@ class DiskClaimer:
 
         It takes them out of the file, and returns True if there was one.
         """
-        signs, listed = self._signs.found, (await self._devices.publication.published_async()).luns
-        needed = self._awaited | self._luns.system | signs.booted | signs.remote | self._missing_boot_luns()
+        mobility, listed = self._mobility.found, (await self._devices.publication.published_async()).luns
+        needed = self._awaited | self._luns.system | mobility.booted | mobility.remote | self._missing_boot_luns()
         if self._is_upgrade or not (left := (self._claims.private & self._published.luns) - listed - needed):
             return False
         await self._drop_claims(left)
@@ -206,14 +208,14 @@ class DiskClaimer:
         await self._file.write_soon(self._claims)
 
     def _missing_boot_luns(self) -> set[str]:
-        return {lun for lun, ids in self._claims.contents.items() if ids & self._signs.found.missing}
+        return {lun for lun, ids in self._claims.contents.items() if ids & self._mobility.found.missing}
 
     def _expected_back(self, absent: frozenset[str]) -> frozenset[str]:
         """Select the absent LUNs that a boot has yet to bring, or from which a shutdown has logged out."""
-        if not (absent and self._signs.is_between_boots()):
+        if not (absent and self._mobility.is_between_boots()):
             return frozenset()
-        signs = self._signs.found
-        return absent & (self._awaited | signs.booted | signs.remote.difference(self._claims.listed))
+        mobility = self._mobility.found
+        return absent & (self._awaited | mobility.booted | mobility.remote.difference(self._claims.listed))
 
     def add_absent_luns(self, mine: PublishedFacts) -> PublishedFacts:
         """Add the claimed LUNs that are absent. A node that gets one of them finds this one only by its list."""
@@ -242,7 +244,7 @@ class DiskClaimer:
         """
         await self._luns.refresh()
         published, seen, before = self._published, self._luns.seen, self._claims.private
-        state = (published, self._wanted, self._lasting, self._movable, self._signs.found, before, seen, own, others)
+        state = (published, self._wanted, self._lasting, self._movable, self._mobility.found, before, seen, own, others)
         if state != self._settled_for:
             read_back = published.luns.intersection(lun for record in own for lun in record.luns)
             wanted, claims = self._wanted.difference(seen), published.claims or {}
@@ -300,10 +302,10 @@ class DiskClaimer:
 
         The old ones stay during a shutdown, which takes disks away, and while a line misses its device.
         """
-        signs, old, none = self._signs.found, self._claims.contents, frozenset[str]()
-        keeps = self._signs.is_between_boots()
-        kept = {lun: ids for lun, ids in old.items() if keeps or ids & signs.missing}
-        return {x: signs.uuids.get(x, none) | signs.lines.get(x, none) | kept.get(x, none) for x in luns}
+        mobility, old, none = self._mobility.found, self._claims.contents, frozenset[str]()
+        keeps = self._mobility.is_between_boots()
+        kept = {lun: ids for lun, ids in old.items() if keeps or ids & mobility.missing}
+        return {x: mobility.uuids.get(x, none) | mobility.lines.get(x, none) | kept.get(x, none) for x in luns}
 
     async def _apply_claims(self, claims: DiskClaims) -> None:
         devices = self._devices

@@ -189,5 +189,5 @@ class Reloader:
     async def answer(self, _request: Mapping[str, object]) -> dict[str, object]:
         """Answer the verb ``policy-reload``."""
         policy = await self.reload()
-        told = {"generation": policy.generation, "digest": policy.digest, "rules": len(policy.rules)}
-        return {**told, "pending": self._pending()}
+        summary = {"generation": policy.generation, "digest": policy.digest, "rules": len(policy.rules)}
+        return {**summary, "pending": self._pending()}

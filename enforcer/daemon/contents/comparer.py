@@ -315,8 +315,8 @@ class DiskComparer:
         for each in self._disks_below(device):
             if not self._store.adopted and await self._lifetimes.inherit(each):  # the boot cannot wait for the store
                 await self._apply()
-            if doubt := self._uncertainty_of(each):
-                return doubt
+            if reason := self._uncertainty_of(each):
+                return reason
         return None
 
     def keep_name(self, device: Device) -> bool:

@@ -65,7 +65,7 @@ class ControlServer:
         acting: Mapping[str, Verb],
         audit: AuditLog,
         group: int | None,
-        news: EventPublisher,
+        event_publisher: EventPublisher,
         for_peer: Mapping[str, PeerVerb],
         notice: Notice,
     ) -> None:
@@ -73,7 +73,7 @@ class ControlServer:
         self._path, self._audit, self._group = path, audit, group
         self._reading, self._acting = {"hello": self._hello, **reading}, acting
         self.for_peer = dict(for_peer)  # for root alone, and they want to know who asks
-        self._news = news
+        self._event_publisher = event_publisher
         self._server: asyncio.Server | None = None
         self._peers = 0
         self._answers = asyncio.Semaphore(MAX_ANSWERS)
@@ -132,7 +132,7 @@ class ControlServer:
         if verb == "events":
             gone = asyncio.ensure_future(reader.read(1))
             try:
-                await self._news.stream(request, partial(_send, writer), gone)
+                await self._event_publisher.stream(request, partial(_send, writer), gone)
             finally:
                 gone.cancel()
             return

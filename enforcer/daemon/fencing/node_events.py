@@ -21,8 +21,8 @@ NodeBoot = tuple[str, str]  # node, boot id
 class NodeEvents:
     """Compares each read of all leases with the one before."""
 
-    def __init__(self, news: EventPublisher, store: LeaseStore) -> None:
-        self._news, self._store = news, store
+    def __init__(self, event_publisher: EventPublisher, store: LeaseStore) -> None:
+        self._event_publisher, self._store = event_publisher, store
         self._before: tuple[HeldLease, ...] | None = None
         self._fenced: set[NodeBoot] = set()
 
@@ -39,11 +39,11 @@ class NodeEvents:
             fences = await self._store.fences()
             for boot in sorted(fences.keys() - self._fenced if before is not None else ()):
                 facts = {"fenced": boot[0], "fenced_boot_id": boot[1], "since": fences[boot]}
-                self._news.emit(NODE_FENCED, facts)
+                self._event_publisher.emit(NODE_FENCED, facts)
             self._fenced = set(fences)
         for old, new in moved:
             if old.liveness is not Liveness.LIVE or _boot(old) in self._fenced:
-                self._news.emit(TAKEN_OVER, _takeover_facts(old, new))
+                self._event_publisher.emit(TAKEN_OVER, _takeover_facts(old, new))
         self._before = now
 
 

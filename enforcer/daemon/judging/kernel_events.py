@@ -126,7 +126,7 @@ class KernelEventHandler:
     def _on_mount_done(self, event: KernelEvent) -> None:
         """End a mount's permit, and record the mount if the daemon has not judged it."""
         if event.intent:
-            self._leases.taking.end_permit(event.intent)
+            self._leases.acquirer.end_permit(event.intent)
         unanswered = self._unanswered.pop(event.intent, None)
         if unanswered is not None and self._lacked_lease(event):
             silence, remedy = self._no_answer_reason(event)

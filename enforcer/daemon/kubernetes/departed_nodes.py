@@ -20,8 +20,8 @@ class DepartedNodes:
     ``read_again()`` makes the next round read the records of the neighbours.
     """
 
-    def __init__(self, departures: NodeRetirer, ttl_s: float, read_again: Callable[[], None]) -> None:
-        self._departures = departures
+    def __init__(self, retirer: NodeRetirer, ttl_s: float, read_again: Callable[[], None]) -> None:
+        self._retirer = retirer
         self._pause_s = TTLS_BETWEEN_SCANS * ttl_s
         self._read_again = read_again
 
@@ -30,7 +30,7 @@ class DepartedNodes:
         while True:
             await asyncio.sleep(self._pause_s)
             try:
-                await self._departures.scan()
+                await self._retirer.scan()
             except Exception:
                 log.exception("the search for nodes that have left failed; retrying")
 
@@ -38,6 +38,6 @@ class DepartedNodes:
         """Retire those of these nodes that have left, and return ``NodeRetirer.luns_with_only_fenced_peers``."""
         for node in sorted(frozenset[str]().union(*seen.values())):
             with contextlib.suppress(EnforcerError):  # the node that handles it reports why
-                if await self._departures.retire(node):
+                if await self._retirer.retire(node):
                     self._read_again()
-        return await self._departures.luns_with_only_fenced_peers(seen)
+        return await self._retirer.luns_with_only_fenced_peers(seen)

@@ -82,7 +82,7 @@ class ReplayStage:
             request.terms = terms
             request.may_wait = True
         if refusal is not None:
-            self._leases.taking.end_permit(request.permit_number)
+            self._leases.acquirer.end_permit(request.permit_number)
         return refusal
 
     async def _ensure_clean_journal(self, lease: Stage, request: Request, device: Device) -> Verdict | None:
@@ -95,7 +95,7 @@ class ReplayStage:
             request.lease_reason = _DIRTY if dirty else ""
             request.terms = LeaseTerms(Mode.EX if writes else Mode.PR)
             if writes:
-                await self._leases.taking.release_left_over(device, LeaseTerms(Mode.PR))
+                await self._leases.acquirer.release_left_over(device, LeaseTerms(Mode.PR))
                 if self._leases.is_covered(device):
                     # Another use here keeps the lease anyway.
                     return await self._fall_back_to_exclusive(request, device)
@@ -118,7 +118,7 @@ class ReplayStage:
                 refusal = request.refuse(Source.POLICY, "the device is read-only", "map it writable for one mount")
                 return replace(_add_workaround(request, refusal), errno=errno.EROFS)
             else:
-                self._leases.taking.end_permit(request.permit_number)
+                self._leases.acquirer.end_permit(request.permit_number)
                 dirty = True
 
     async def _replay_and_release(self, request: Request, device: Device) -> Verdict | None:
@@ -144,9 +144,9 @@ class ReplayStage:
                 log.warning("the journal of %s is left to its mount, which stays exclusive: %s", device.name, failure)
                 return await self._fall_back_to_exclusive(request, device)
         request.lease_reason = ""
-        self._leases.taking.end_permit(request.permit_number)
+        self._leases.acquirer.end_permit(request.permit_number)
         while not _has_opened(request) and boot_ns() < last_try_ns(request):
-            await self._leases.taking.release_left_over(device, LeaseTerms(Mode.PR))
+            await self._leases.acquirer.release_left_over(device, LeaseTerms(Mode.PR))
             if not any(map(self._leases.get, device.resources)):
                 return GO_ON
             await asyncio.sleep(_POLL_S)

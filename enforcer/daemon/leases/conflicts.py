@@ -105,7 +105,7 @@ class ConflictTracker:
             self._warn(message, {})
         self._unleased[message] = True
         self.without_lease[message] = device.name
-        if denied.standing is LeaseStatus.ELSEWHERE:
+        if denied.status is LeaseStatus.ELSEWHERE:
             self._objections[device.dev] = message
 
     def record_leased_use(self, dev: DevNum) -> None:

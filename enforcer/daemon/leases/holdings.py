@@ -49,7 +49,7 @@ class OwnLease:
         return self.lease.handover is not None or is_change(self.lease.resource)
 
     @property
-    def hold(self) -> GuardLeaseState:
+    def guard_state(self) -> GuardLeaseState:
         """The lease's phase in the guard table: live or closing."""
         return GuardLeaseState.LIVE if self.state.live else GuardLeaseState.CLOSING
 
@@ -60,12 +60,14 @@ class OwnLease:
         raw = lease.facts.get("kind") == UseKind.WRITE_OPEN if self.mapped is None else not self.mapped
         shared = lease.mode is Mode.CW or self.for_one_process
         waiver = allows_waiver(lease.mode, lease.guarantee) and not self.for_one_process and not self.forfeit
-        return GuardLease(self.hold, lease.token, self.stale, shared, lease.extents, raw, lease.mode is Mode.PR, waiver)
+        return GuardLease(
+            self.guard_state, lease.token, self.unusable, shared, lease.extents, raw, lease.mode is Mode.PR, waiver
+        )
 
     @property
-    def stale(self) -> bool:
+    def unusable(self) -> bool:
         """True if another node may have written since, so that cached blocks must go before a use."""
-        return self.state.stale
+        return self.state.unusable
 
 
 class Holdings(dict[ResourceId, OwnLease]):
@@ -89,7 +91,7 @@ class Holdings(dict[ResourceId, OwnLease]):
         """
         held = self.get(resource)
         state, actions = step(held.state if held else LeaseState(highest=self._highest_tokens.get(resource, 0)), event)
-        is_new_grant = held is None or state.token != held.state.token or (state.stale and not held.stale)
+        is_new_grant = held is None or state.token != held.state.token or (state.unusable and not held.unusable)
         self._highest_tokens[resource] = state.highest
         self.changed_for_queue.add(resource)
         self.changed.add(resource)
@@ -101,7 +103,7 @@ class Holdings(dict[ResourceId, OwnLease]):
             held.state = state
             held.release_sent &= not state.live
             if lease is not None:
-                fresh = LeaseAction.FRESHEN in actions
+                fresh = LeaseAction.MAKE_USABLE in actions
                 if (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover):
                     self.terms_changes += 1
                     self.on_terms_changed()
@@ -227,7 +229,7 @@ class UnbrokenLeases:
 
     def __contains__(self, resource: object) -> bool:
         held = self.holdings.get(resource) if isinstance(resource, ResourceId) else None
-        return held is not None and held.hold is GuardLeaseState.LIVE and not held.stale
+        return held is not None and held.guard_state is GuardLeaseState.LIVE and not held.unusable
 
 
 def granted_ns(held: OwnLease) -> int:

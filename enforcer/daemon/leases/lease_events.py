@@ -32,8 +32,8 @@ _NAMED = {"lease-release": RELEASED, "lease-lost": LOST}  # notices of the audit
 class LeaseEvents:
     """Follows all leases of this node, and emits their changes as events."""
 
-    def __init__(self, news: EventPublisher) -> None:
-        self._news = news
+    def __init__(self, event_publisher: EventPublisher) -> None:
+        self._event_publisher = event_publisher
         self._held: dict[ResourceId, dict[str, object]] = {}
         self._live = True
 
@@ -49,9 +49,9 @@ class LeaseEvents:
             self._live = live
             for resource, facts in self._held.items():
                 if live:
-                    self._news.emit_begin(LEASE_TAKEN, str(resource), facts)
+                    self._event_publisher.emit_begin(LEASE_TAKEN, str(resource), facts)
                 else:
-                    self._news.emit_end(LEASE_TAKEN, str(resource), LEASE_GONE, why=LOST)
+                    self._event_publisher.emit_end(LEASE_TAKEN, str(resource), LEASE_GONE, why=LOST)
 
     def on_leases_changed(self, held: Mapping[ResourceId, OwnLease], changed: Collection[ResourceId]) -> None:
         """Emit events for the leases of disks. ``changed`` names those that may be new."""
@@ -79,11 +79,11 @@ class LeaseEvents:
     def _emit_acquired(self, resource: ResourceId, facts: dict[str, object]) -> None:
         self._held[resource] = {"id": str(resource), "resource": str(resource), **facts}
         if self._live:
-            self._news.emit_begin(LEASE_TAKEN, str(resource), self._held[resource])
+            self._event_publisher.emit_begin(LEASE_TAKEN, str(resource), self._held[resource])
 
     def _emit_gone(self, resource: ResourceId, why: str) -> None:
         if self._held.pop(resource, None) is not None and self._live:
-            self._news.emit_end(LEASE_TAKEN, str(resource), LEASE_GONE, why=why)
+            self._event_publisher.emit_end(LEASE_TAKEN, str(resource), LEASE_GONE, why=why)
 
 
 def _facts(lease: Lease) -> dict[str, object]:

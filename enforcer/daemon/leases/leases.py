@@ -60,17 +60,17 @@ class Leases:
         ledger: LeaseLedger,
         *,
         uses: UseCounts,
-        taking: LeaseAcquirer,
-        releases: LeaseReleaser,
+        acquirer: LeaseAcquirer,
+        releaser: LeaseReleaser,
         comparison: StoreComparison,
         readers: Readers,
         kept: KeptLeases,
         waivers: Waivers,
         paths: PathChecks,
         partitions: PartitionTables,
-        vetoes: MarkChecker,
-        idle: IdleLuns,
-        vacancy: IdleCheck,
+        mark_checker: MarkChecker,
+        idle_luns: IdleLuns,
+        idle_check: IdleCheck,
         scans: UsageScanner,
         disk_checks: DiskChecks,
         is_stopped: Callable[[ResourceId], bool],
@@ -83,17 +83,17 @@ class Leases:
         self._held, self._others, self._locks = ledger.held, ledger.others, ledger.locks
         self._scans, self._disk_checks = scans, disk_checks
         self.uses = uses
-        self.taking = taking
-        self.releases = releases
+        self.acquirer = acquirer
+        self.releaser = releaser
         self.comparison = comparison
         self.readers = readers
         self.kept = kept
         self.waivers = waivers
         self.paths = paths
         self.partitions = partitions
-        self.mark_checker = vetoes
-        self.idle_luns = idle
-        self.vacancy = vacancy
+        self.mark_checker = mark_checker
+        self.idle_luns = idle_luns
+        self.idle_check = idle_check
         self.is_stopped = is_stopped
         # The mode for a use without a lease.
         self.terms_for_existing_use: Callable[[Device], Awaitable[LeaseTerms]] = terms_for_existing_use
@@ -114,7 +114,7 @@ class Leases:
 
     def held(self) -> list[tuple[Lease, GuardLeaseState]]:
         """List all leases that are held now."""
-        return [(held.lease, held.hold) for held in self._held.values()]
+        return [(held.lease, held.guard_state) for held in self._held.values()]
 
     def get(self, resource: ResourceId) -> OwnLease | None:
         """Return the lease of exactly this resource, or None."""
@@ -157,7 +157,7 @@ class Leases:
 
     def uncertainty(self) -> str:
         """Return the reason why this node cannot list all that it uses; "" if it can."""
-        lost = self.vacancy.find_unknown_lun()
+        lost = self.idle_check.find_unknown_lun()
         return (
             lost.why
             if lost
@@ -181,7 +181,7 @@ class Leases:
     def keep_for_lost(self, leases: Iterable[Lease]) -> None:
         """Keep these leases while a device of an unknown LUN is in use: it may get its paths back under them."""
         for held in filter(None, (self._held.get(lease.resource) for lease in leases)):
-            held.readopted |= self.vacancy.has_unknown_lun_in_use()
+            held.readopted |= self.idle_check.has_unknown_lun_in_use()
 
     def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
         """Return True if the leases of these pools are live here, and were granted with the device's."""
@@ -206,7 +206,7 @@ class Leases:
     def on_use_ended(self, dev: DevNum) -> None:
         """Schedule a release check for a device whose use may have ended."""
         known = self._devices.known.get(dev)
-        self.releases.schedule_check(known.device.resources if known is not None else None)
+        self.releaser.schedule_check(known.device.resources if known is not None else None)
         self._devices.classifier.forget_closed()
         self.readers.forget_unused()
 
@@ -235,8 +235,8 @@ class Leases:
         """
         pools = pools if want.mode is Mode.EX else frozenset()
         need = LeaseNeed(device, request, facts, want, vouched, others, pools, takes_over=takes_over)
-        with self.releases.queue.throttled():
-            return await self.taking.acquire(need, budget_s)
+        with self.releaser.queue.throttled():
+            return await self.acquirer.acquire(need, budget_s)
 
     async def acquire_pools(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease.
@@ -250,9 +250,9 @@ class Leases:
             need = LeaseNeed(
                 device, _NO_REQUEST, facts, self.current_terms(device), vouched=True, pools=pools, only_adds_pools=True
             )
-            return await self.taking.acquire(need, budget_s)
+            return await self.acquirer.acquire(need, budget_s)
         finally:
-            self.taking.end_permit(_NO_REQUEST)
+            self.acquirer.end_permit(_NO_REQUEST)
 
     async def acquire_for_existing_use(
         self, device: Device, *, budget_s: float, vouched: bool = False
@@ -263,10 +263,10 @@ class Leases:
         """
         terms, facts = await self.terms_for_existing_use(device), {"use": device.in_use or "open"}
         terms = replace(terms, handover=self.current_terms(device).handover)
-        outcome = await self.taking.acquire(LeaseNeed(device, None, facts, terms, vouched), budget_s)
+        outcome = await self.acquirer.acquire(LeaseNeed(device, None, facts, terms, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
-        self.releases.schedule_check(device.resources)
+        self.releaser.schedule_check(device.resources)
         self.paths.schedule_recheck([device.dev])
         if device.in_use:
             self.mark_uncounted(device)
@@ -279,7 +279,7 @@ class Leases:
         """
         with contextlib.suppress(TimeoutError, OSError):
             async with asyncio.timeout(budget_s):
-                await self.vacancy.scan_for_uses(devices)
+                await self.idle_check.scan_for_uses(devices)
 
     async def adopt_with_facts(self) -> list[AdoptionNote]:
         """At start: take up what this node held before (same boot), drop what an earlier boot held.
@@ -297,7 +297,7 @@ class Leases:
         if any(h is not None and self._held[h].lease.mode is Mode.PR for h in held) and device.dev not in self.readers:
             return False
         return all(
-            h is not None and self._held[h].hold is GuardLeaseState.LIVE for h in held
+            h is not None and self._held[h].guard_state is GuardLeaseState.LIVE for h in held
         ) and self._held.covers_extents(device)
 
     def held_by_others(self, device: Device) -> tuple[HeldLease, ...]:
@@ -310,6 +310,6 @@ class Leases:
             held = most_specific(self._held, resource)
             if held is not None:
                 self._held[held].uncounted, self._held[held].refused = True, False
-            if held == resource and self._held[held].stale:
+            if held == resource and self._held[held].unusable:
                 make_usable(self._ledger, resource, self._scans.last_write_use(device.dev))
         self._ledger.publish()

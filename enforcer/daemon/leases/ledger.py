@@ -76,6 +76,6 @@ class LeaseLedger:
         }
         guard_leases = {r: held[r].guard_lease if r in held else None for r in changed}
         self.devices.entries.set_leases(
-            guard_leases | {r: replace(held[r].guard_lease, stale=True) for r in unpromised}, others
+            guard_leases | {r: replace(held[r].guard_lease, unusable=True) for r in unpromised}, others
         )
         held.changed, self.others.changed = set(unpromised), set()

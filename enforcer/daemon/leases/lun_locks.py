@@ -153,7 +153,7 @@ class LunLocks:
             if left_s < LAST_TRY_S and when_ns > asked_ns:
                 return denied
         outcome = await store.acquire(claims, facts, budget_s=max(0.0, left_s))
-        if isinstance(outcome, Denied) and outcome.standing is LeaseStatus.UNKNOWN:
+        if isinstance(outcome, Denied) and outcome.status is LeaseStatus.UNKNOWN:
             old_ns = self.now_ns() - _SILENCE_NS
             self._silences = {lun: each for lun, each in self._silences.items() if each[0] > old_ns}
             self._silences.update((lun, (self.now_ns(), outcome)) for lun in luns)

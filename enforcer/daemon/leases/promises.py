@@ -208,7 +208,7 @@ class Promises:
         held = self._held.get(resource)
         return (
             held.lease.guarantee
-            if held and held.hold is GuardLeaseState.LIVE and held.lease.mode is not Mode.PR
+            if held and held.guard_state is GuardLeaseState.LIVE and held.lease.mode is not Mode.PR
             else None
         )
 
@@ -314,7 +314,11 @@ class Promises:
                 self._expected_until_ns.pop(resource, None)
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
             # of what is being released, only what the kernel counts may be in use
-            reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is GuardLeaseState.LIVE
+            reset = (
+                now is not None
+                and now.lease.guarantee is Guarantee.WATCHDOG
+                and now.guard_state is GuardLeaseState.LIVE
+            )
             if resource in self._armed:
                 if self._live_guarantee(resource) is not None:
                     del self._armed[resource]
@@ -497,7 +501,7 @@ def _read_armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
 
 
 def _relies_on_file(held: OwnLease) -> bool:
-    return held.hold is GuardLeaseState.LIVE and held.lease.guarantee in SELF_FENCING
+    return held.guard_state is GuardLeaseState.LIVE and held.lease.guarantee in SELF_FENCING
 
 
 def _is_path_or_map(device: Device) -> bool:

@@ -163,7 +163,7 @@ class HelperVolumes:
             for resource in device.resources:
                 if self._waiting.get(resource) == helper:
                     del self._waiting[resource]
-            leases.taking.end_permit(permit)
+            leases.acquirer.end_permit(permit)
 
 
 def _refusal(request: Request, reason: str, remedy: str) -> Verdict:

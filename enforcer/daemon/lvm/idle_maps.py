@@ -309,7 +309,7 @@ class IdleMaps:
                 dmtable.replace_table(self._disks, table, read_only=state.read_only)
                 with contextlib.suppress(OSError):
                     if dmtable.open_count(self._disks, found.dev):  # it may have been opened just before
-                        caches.drop_caches(self._disks, found.dev)
+                        caches.flush_and_drop(self._disks, found.dev)
         except BlockingIOError:
             return _ReloadOutcome.BUSY
         except (OSError, EnforcerError) as error:

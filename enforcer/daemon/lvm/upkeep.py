@@ -42,7 +42,7 @@ class VolumeUpkeep:
         until_ns = boot_ns() + PROGRAM_NS
         while process_name(pid) is not None and boot_ns() < until_ns:  # noqa: ASYNC110, it is no child of ours
             await asyncio.sleep(POLL_S)
-        self._leases.taking.end_permit(permit)
+        self._leases.acquirer.end_permit(permit)
 
     async def await_table(self, permit: int, pid: int, expected: Device) -> None:
         """End the permit of a table when its map has it, or when its caller has ended without loading it."""
@@ -55,7 +55,7 @@ class VolumeUpkeep:
             now = dict(known.scanned.extents) if known is not None and known.scanned is not None else {}
             is_loaded = ended or all(within(extents, now.get(r, ())) for r, extents in expected.extents)
         self._devices.classifier.end_expectation(permit, expected.dev)
-        self._leases.taking.end_permit(permit)
+        self._leases.acquirer.end_permit(permit)
 
     async def run(self) -> None:
         """Fit leases to their devices, forever.

@@ -135,7 +135,7 @@ class VolumeChangeStage:
             if permitted:
                 parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, entry.tgid))
             else:
-                parts.leases.taking.end_permit(request.permit_number)
+                parts.leases.acquirer.end_permit(request.permit_number)
         for resource in request.resolved.device.resources if verdict.token and request.resolved.device else ():
             if resource.path[-1] == METADATA and (held := parts.leases.get(resource)):
                 self._last_permitted[resource] = entry.tid, entry.start_ns, held.lease.token

@@ -69,7 +69,7 @@ class MountTracker:
         devices: Devices,
         tables: Tables,
         policy: CurrentPolicy,
-        news: EventPublisher,
+        event_publisher: EventPublisher,
         memory: MountMemory,
         root: Path,
         *,
@@ -82,7 +82,7 @@ class MountTracker:
         for each filesystem that was mounted without a daemon.
         """
         self._found = found
-        self._devices, self._tables, self._policy, self._news = devices, tables, policy, news
+        self._devices, self._tables, self._policy, self._event_publisher = devices, tables, policy, event_publisher
         self._memory, self._root = memory, root
         self.changed = changed
         self._before: dict[str, GuardedMount] | None = None  # by device: what the daemon before this one knew
@@ -242,7 +242,7 @@ class MountTracker:
         if now == before:
             return
         self._reported[block.id] = now
-        self._news.emit_begin(MOUNTED, block.id, now.as_json())
+        self._event_publisher.emit_begin(MOUNTED, block.id, now.as_json())
         if before is None and not mounter.pid and not (dated and block.since_ns):
             self._found(known.device, now)
         if before is None and self._before is not None:
@@ -254,7 +254,7 @@ class MountTracker:
         reported = self._reported.pop(block.id, None)
         if reported is None:
             return
-        self._news.emit_end(MOUNTED, block.id, GONE, why=why.value)
+        self._event_publisher.emit_end(MOUNTED, block.id, GONE, why=why.value)
         if why is MountEnd.UNMOUNTED:
             block.end_reported = True
             self.changed(GONE, reported)

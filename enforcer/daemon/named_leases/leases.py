@@ -198,7 +198,7 @@ class NamedLeases:
                 outcome = await self._client.session.wait_until_live(STORE_TIMEOUT_S) or outcome
             if isinstance(outcome, Granted):
                 return outcome
-            entry.uncertain = outcome.standing is not LeaseStatus.ELSEWHERE
+            entry.uncertain = outcome.status is not LeaseStatus.ELSEWHERE
             joining = self._joining()  # the store may have noticed a new session only in this call
             if (was_joining or joining) and not outcome.blocking and (outcome.join_wait_reason or not joining):
                 continue  # the time went to joining, which takes one ttl at most

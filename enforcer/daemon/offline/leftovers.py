@@ -68,7 +68,7 @@ class StorageLeftovers:
         note = self._notes.read(lun)
         return note is not None and note.key == key
 
-    def remove_keys(self, *, only_look: bool = False) -> list[LeftoverKeys]:
+    def remove_keys(self, *, dry_run: bool = False) -> list[LeftoverKeys]:
         """Remove the keys that nothing needs, and return the others.
 
         While enforcerd runs, use ``dry_run``.
@@ -79,7 +79,7 @@ class StorageLeftovers:
         with ThreadPoolExecutor(_MAX_PARALLEL) as threads:
             luns = [self.keys_of(lun) for lun in sorted(named | self._notes.luns)]
             found = threads.map(
-                partial(self._remove_lun_keys, SharedProcessScan(self._disks.scan_uses), only_look=only_look), luns
+                partial(self._remove_lun_keys, SharedProcessScan(self._disks.scan_uses), dry_run=dry_run), luns
             )
             return [left for left in found if left is not None]
 
@@ -107,7 +107,7 @@ class StorageLeftovers:
         for file in sorted((self._run_dir / "replicas").glob("[0-9]*")):
             yield f"{file.name} stays read-only for a reader; after that use: blockdev --setrw /dev/block/{file.name}"
 
-    def _remove_lun_keys(self, scan: SharedProcessScan, keys: LunKeys, *, only_look: bool) -> LeftoverKeys | None:
+    def _remove_lun_keys(self, scan: SharedProcessScan, keys: LunKeys, *, dry_run: bool) -> LeftoverKeys | None:
         try:
             report = keys.report()
         except OSError as error:
@@ -118,15 +118,15 @@ class StorageLeftovers:
         note = self._notes.read(keys.lun)
         if use or _may_fence_evicted(report, own, note):
             return describe_leftover_keys(keys.lun, report, own, evicted=note.evicted if note else (), use=use)
-        if only_look and not is_foreign(report):
+        if dry_run and not is_foreign(report):
             return None
         try:
             report = keys.remove(own, self.node, report)
-            trouble = "the storage keeps it"
+            problem = "the storage keeps it"
         except OSError as error:
-            trouble = error.strerror or "the storage has not answered"
+            problem = error.strerror or "the storage has not answered"
         own = self.own_keys(keys.lun, report) or ({report.holder} if outlasts_keys(report, own) else set())
-        return describe_leftover_keys(keys.lun, report, own, problem=trouble) if own else None
+        return describe_leftover_keys(keys.lun, report, own, problem=problem) if own else None
 
     def _add_path(self, disk: str) -> bool:
         if not (self._disks.root / "sys/block" / disk).exists():

@@ -143,7 +143,7 @@ class PoolJudge:
                     request.entry.tgid, process_name(request.entry.tgid) or "", boot_ns() + within_ns
                 )
                 self._devices.entries.put_member(PoolMember(device, driver, request.pools, asker))
-                self._leases.taking.end_permit(request.permit_number)  # the entry keeps the leases now
+                self._leases.acquirer.end_permit(request.permit_number)  # the entry keeps the leases now
                 self._watch.poll_quickly()
                 return verdict
             request.reset_resolved()
@@ -173,7 +173,7 @@ class PoolJudge:
         try:
             verdict = await self._judge_member(part, dev, PoolKind.ZFS)
         finally:
-            self._leases.taking.end_permit(part.permit_number)
+            self._leases.acquirer.end_permit(part.permit_number)
             request.unfinished |= required and part.unfinished
             request.wait_reason = request.wait_reason or part.wait_reason
         if (

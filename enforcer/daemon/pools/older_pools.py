@@ -66,7 +66,7 @@ class OlderPools:
         for member in filter(self._lacks_pool_lease, [*members.all(), *self._watch.kernel_pools.members()]):
             began = clock()
             denied = await self._lease_with_pools(member)
-            if denied is not None and denied.standing is LeaseStatus.ELSEWHERE:
+            if denied is not None and denied.status is LeaseStatus.ELSEWHERE:
                 if await self._should_await_release(member.device.dev, denied) or await self._is_left_over(
                     member, denied
                 ):

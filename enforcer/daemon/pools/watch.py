@@ -146,7 +146,7 @@ class PoolWatch:
         ended = self._members.running.get(kind, frozenset()).difference(pools)
         self._members.running[kind] = frozenset(pools)
         if ended:
-            self._leases.releases.schedule_check(pool.resource for pool in ended)
+            self._leases.releaser.schedule_check(pool.resource for pool in ended)
 
     def _warn(self, kind: PoolKind, error: Exception) -> None:
         if self._last_errors.get(kind) != str(error):
@@ -262,7 +262,7 @@ class PoolWatch:
         elif now != member:
             self._devices.entries.put_member(now)
         if now != member:
-            self._leases.releases.schedule_check((*member.device.resources, *(pool.resource for pool in member.pools)))
+            self._leases.releaser.schedule_check((*member.device.resources, *(pool.resource for pool in member.pools)))
 
 
 def _missing_member(

@@ -63,7 +63,7 @@ class WholePoolCheck:
         outcome = await acquire()
         for pool in later if isinstance(outcome, Granted) else ():
             if denied := await self._check(pool, device):
-                self._leases.taking.end_permit(request.permit_number)
+                self._leases.acquirer.end_permit(request.permit_number)
                 return denied
         return outcome
 

@@ -125,7 +125,7 @@ class CoveredUses:
 
     async def _keep_for(self, device: Device) -> None:
         """Keep the leases of an older use. If they are not usable yet, read the use again, which may prove it."""
-        if any(held.stale for held in filter(None, map(self._leases.get, device.resources))):
+        if any(held.unusable for held in filter(None, map(self._leases.get, device.resources))):
             await self._scans.recheck_write_use(device.dev)
         self._leases.mark_uncounted(device)
 
@@ -147,7 +147,7 @@ class CoveredUses:
             return True
         if not await self._outlasts_refusal(device.dev):
             return False
-        if denied.standing is LeaseStatus.ELSEWHERE and denied.blocking:
+        if denied.status is LeaseStatus.ELSEWHERE and denied.blocking:
             self._conflicts.record_conflict(device, denied)
         else:
             self._conflicts.record_unleased_use(device, denied)
@@ -240,7 +240,7 @@ class LocalLeases:
         self._settled = state
 
     async def _release(self, resource: ResourceId) -> None:
-        if await self._leases.releases.release_in_use(resource, partial(self._can_release, resource)):
+        if await self._leases.releaser.release_in_use(resource, partial(self._can_release, resource)):
             log.info("%s is released: it is not guarded, looks local, and no other node reports it", resource)
 
     def _can_release(self, resource: ResourceId) -> bool:

@@ -81,7 +81,7 @@ class BtrfsEarlyReads:
             for claim in claims.values():
                 claim.checked = True
             return verdict
-        self._leases.taking.end_permit(request.permit_number)
+        self._leases.acquirer.end_permit(request.permit_number)
         reason = _CHANGED if all(now.values()) else "a member that btrfs has opened has no readable superblock any more"
         return request.refuse(Source.STORE, reason, "mount it again")
 

@@ -40,12 +40,12 @@ class Bystanders:
         """List the LUNs that may have a bystander, as of the last round."""
         return self._uses.luns()
 
-    async def find_use(self, lun: str, *, anew: bool = False) -> str:
+    async def find_use(self, lun: str, *, force_read: bool = False) -> str:
         """Describe a bystander's use, or return "". Raises StoreUnavailable.
 
-        Only with ``anew`` is it sure to ask the store.
+        Only with ``force_read`` is it sure to ask the store.
         """
-        return await self._uses.describe_use(lun, force_read=anew)
+        return await self._uses.describe_use(lun, force_read=force_read)
 
     def record_spared(self, lun: str, use: str) -> None:
         """Note that a lease does without a reservation."""

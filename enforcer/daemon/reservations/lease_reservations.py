@@ -442,7 +442,9 @@ class Reservations:
         ):
             for device in self._devices.catalogue.on_lun(member.lun)[::-1]:
                 try:
-                    await self._disks.ask(CACHES_WAIT, device.dev, partial(caches.drop_caches, self._disks, device.dev))
+                    await self._disks.ask(
+                        CACHES_WAIT, device.dev, partial(caches.flush_and_drop, self._disks, device.dev)
+                    )
                 except OSError as error:
                     if not (is_down(error) or isinstance(error, FileNotFoundError)):
                         raise

@@ -179,7 +179,11 @@ class Membership:
                     return step
                 holds_back = bool(joining.reason_to_reserve(roster, self.me))
                 is_first = step.reserve and not holds_back
-                if is_first and bystanders is not None and (use := await bystanders.find_use(self.lun, anew=True)):
+                if (
+                    is_first
+                    and bystanders is not None
+                    and (use := await bystanders.find_use(self.lun, force_read=True))
+                ):
                     return BesideBystander(JoinOutcome.UNFIT, use)
                 # Behind hidden paths, a guest may still join others, and remove the keys that fenced nodes have left.
                 relied_on = bool(goal.victims) or step.reserve or (holds_back and report.type != ReservationType.WEAR)

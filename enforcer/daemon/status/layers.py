@@ -29,7 +29,7 @@ class ObservedMark:
 
     layer: str
     owner: str | None
-    says: str
+    description: str
     moves: bool | None = None
 
 
@@ -126,29 +126,32 @@ def _check_marks(layers: LayerStates) -> Iterator[str]:
         alive = ", and it is being written now" if mark.moves else ""
         if layers.stored:
             if owner is not None and owner not in layers.holders():
-                yield f"{_describe_store(layers)}, and {mark.says}{alive}"
+                yield f"{_describe_store(layers)}, and {mark.description}{alive}"
         elif mark.layer == OWNERSHIP:
             continue
         elif mark.moves:
-            yield f"{_describe_store(layers)}, but {mark.says}{alive}"
+            yield f"{_describe_store(layers)}, but {mark.description}{alive}"
         elif owner is not None and not (owner == layers.node and layers.found):
-            yield f"{_describe_store(layers)}, and {mark.says}; it is not changing, so it may be left over from a crash"
+            yield (
+                f"{_describe_store(layers)}, and {mark.description}; "
+                "it is not changing, so it may be left over from a crash"
+            )
 
 
 def _check_reservation(layers: LayerStates) -> Iterator[str]:
     if layers.key is None or layers.key.ours is None:
         return
     held = ", ".join(layers.key.holders) or f"key {layers.key.key:#x}"
-    says = f"the SCSI reservation ({layers.key.kind}) is held by {held}"
+    description = f"the SCSI reservation ({layers.key.kind}) is held by {held}"
     by_token = next((h.lease.holder.node for h in layers.stored or () if h.lease.token == layers.key.key), None)
     if by_token is not None:
         return  # the key is the token: the very lease
     if layers.own_leases() and not layers.key.ours:
-        yield f"{_describe_store(layers)}, and {says}: the storage would refuse our writes"
+        yield f"{_describe_store(layers)}, and {description}: the storage would refuse our writes"
     elif layers.key.ours and layers.other_leases() and not layers.own_leases():
         yield f"{_describe_store(layers)}, and the SCSI reservation ({layers.key.kind}) is {layers.node}'s"
     elif not layers.stored and not layers.key.ours:
-        yield f"{_describe_store(layers)}, and {says}"
+        yield f"{_describe_store(layers)}, and {description}"
 
 
 def _check_cluster_manager(layers: LayerStates) -> Iterator[str]:

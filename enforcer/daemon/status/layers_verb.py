@@ -173,7 +173,7 @@ def _disk_section(layers: LayerStates, disk: DiskInspection) -> Answer:
             {
                 "layer": s.layer,
                 "owner": for_terminal(s.owner or ""),
-                "says": for_terminal(s.says, 1024),
+                "says": for_terminal(s.description, 1024),
                 "moves": s.moves,
             }
             for s in layers.signs

@@ -59,7 +59,7 @@ class LeftoverKeysVerb:
         async with member.lock:
             pass  # a LUN that the watch is reading would be passed over
         with contextlib.suppress(EnforcerError, OSError):
-            await self._leases.releases.try_release(ResourceId(member.lun))
+            await self._leases.releaser.try_release(ResourceId(member.lun))
 
 
 def _leftover_keys(member: Membership) -> LeftoverKeys:

@@ -35,9 +35,9 @@ async def _proven(client: LeaseClient, notes: LeaseNotes, suspects: Collection[R
     grants = await store.last_grants()
     own = await _own_leases(client)  # afterwards, so that it shows a grant whose answer is still on its way here
     found = [each for each in _missing(suspects, own) if _has_later_grant(each.lun, grants, notes, own)]
-    doubted = {each for each in found if each in notes.leases and notes.leases[each].doubted}
-    if doubted and (me.node, me.boot_id) not in await store.fences():
-        return [each for each in found if each not in doubted]
+    uncertain = {each for each in found if each in notes.leases and notes.leases[each].doubted}
+    if uncertain and (me.node, me.boot_id) not in await store.fences():
+        return [each for each in found if each not in uncertain]
     return found
 
 

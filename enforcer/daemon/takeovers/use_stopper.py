@@ -114,7 +114,7 @@ class UseStopper:
     async def _write_back(self, device: Device) -> None:
         """Dirty pages ignore the flag, and cannot be dropped. The later they land, the more newer data they destroy."""
         with contextlib.suppress(OSError, EnforcerError):
-            await self._disks.ask(_WRITE_BACK_WAIT, device.dev, partial(caches.drop_caches, self._disks, device.dev))
+            await self._disks.ask(_WRITE_BACK_WAIT, device.dev, partial(caches.flush_and_drop, self._disks, device.dev))
 
     def _opened_by_programs(self) -> set[DevNum]:
         return {dev for dev, processes in self._uses.writers().items() if any(processes)}  # 0 is the kernel

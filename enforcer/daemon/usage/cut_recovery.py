@@ -161,7 +161,7 @@ class CutRecovery:
 
     def _drop_caches(self, dev: DevNum) -> None:
         with contextlib.suppress(OSError):
-            caches.drop_caches(self._disks, dev)
+            caches.flush_and_drop(self._disks, dev)
 
     async def _put_online(self, name: str) -> None:
         disk = next((k.device for k in self._devices.known.values() if k.device.name == name), None)

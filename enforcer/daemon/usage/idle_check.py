@@ -411,7 +411,7 @@ class IdleCheck:
         emptied = self._is_cache_dropped(dev)  # first: our open then waits for a last close that is under way
         try:
             await ask_with_long_wait(
-                self._disks, CACHES_WAIT, dev, partial(caches.drop_caches, self._disks, dev), keep_waiting
+                self._disks, CACHES_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev), keep_waiting
             )
         except OSError as error:  # also TimeoutError, which says nothing
             if paths.is_down(error) and self._disks.exists(dev):

@@ -31,7 +31,7 @@ def make_mobility_scanner(base: Base, devices: Devices, cib: CibWatch) -> Mobili
     return MobilityScanner(devices, base.disks, managed, lambda: cib.last_resources or ())
 
 
-async def restore_claims(base: Base, devices: Devices, signs: MobilityScanner) -> DiskClaimer | None:
+async def restore_claims(base: Base, devices: Devices, mobility: MobilityScanner) -> DiskClaimer | None:
     """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
     if devices.other_nodes.alone:
         return None
@@ -42,7 +42,7 @@ async def restore_claims(base: Base, devices: Devices, signs: MobilityScanner) -
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     me = ClaimFileOwner(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
     claimant = DiskClaimer(
-        me.node, devices, base.policy, signs, ClaimFile(path, me), base.store.nodes, has_pods=has_pods
+        me.node, devices, base.policy, mobility, ClaimFile(path, me), base.store.nodes, has_pods=has_pods
     )
     await claimant.restore(after_0_6=after_0_6 and not devices.other_nodes.is_visibility_unknown())
     return claimant

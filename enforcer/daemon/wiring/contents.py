@@ -35,7 +35,7 @@ async def restore_comparer(base: Base, tables: Tables, devices: Devices, signs: 
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     lifetimes = ClaimLifetimes(boot_id, tracked, signs, base.store.fences, own.sharers, has_pods=has_pods)
     comparer = DiskComparer(
-        base.me.node, devices, own, tracked, file, base.store_state, lifetimes=lifetimes, nearby=nearby
+        base.me.node, devices, own, tracked, file, base.store_health, lifetimes=lifetimes, nearby=nearby
     )
     await comparer.refresh()
     return comparer

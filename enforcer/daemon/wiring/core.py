@@ -72,10 +72,10 @@ class Base:
     me: Holder
     policy: CurrentPolicy
     store: LeaseStore
-    store_state: StoreHealth
+    store_health: StoreHealth
     own_manager_name: OwnManagerName
     recorder: AuditRecorder
-    news: EventPublisher
+    event_publisher: EventPublisher
     disks: DiskAccess
     reserved: ReservedLuns
     volume_maps: VolumeMaps
@@ -141,7 +141,7 @@ def open_base(
             eviction=settings.lost.reservation_eviction,
         )
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
-        store_state = StoreHealth()
+        store_health = StoreHealth()
         yield Base(
             start=start,
             settings=settings,
@@ -150,10 +150,10 @@ def open_base(
             me=me,
             policy=CurrentPolicy(configuration.first_policy),
             store=store,
-            store_state=store_state,
-            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_state.request_round),
+            store_health=store_health,
+            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_health.request_round),
             recorder=recorder,
-            news=EventPublisher(me.node),
+            event_publisher=EventPublisher(me.node),
             disks=disks,
             reserved=reserved,
             volume_maps=VolumeMaps(disks, whole, reserved.is_configured),

@@ -97,7 +97,7 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks) -> tu
 def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[DisksFeature]:
     """Listen to the kernel's uevents until the end."""
     devices, leases, notice = core.devices, core.leases, base.recorder.notice
-    multipathd = MultipathdRetry(base.run_dir, base.store_state, notice, reconfigure=base.start.reconfigure_multipathd)
+    multipathd = MultipathdRetry(base.run_dir, base.store_health, notice, reconfigure=base.start.reconfigure_multipathd)
     lost = (core.tables.stats.get(0) or abi.GateStats()).events_lost  # a refusal may be among them
     if lost and any(known.device.carrier for known in devices.known.values()):
         multipathd.schedule()

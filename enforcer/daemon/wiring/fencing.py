@@ -46,7 +46,7 @@ async def wired(base: Base, view: ClusterView, peer_uses: PeerUses) -> AsyncIter
             fences=fences,
             fencings=fencings,
             acting=FenceVerbs(node, store, fences, notice).verbs,
-            on_leases=(NodeEvents(base.news, store).on_leases,),
+            on_leases=(NodeEvents(base.event_publisher, store).on_leases,),
             loops=(fencings.run,),
             findings=(fencings.names.findings,),
         )

@@ -106,7 +106,7 @@ def wire(
     async def shutdown(_request: Mapping[str, object]) -> Answer:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_SHUTDOWN_S):
-                await report.publish_shutdown(base.store_state.request_round)
+                await report.publish_shutdown(base.store_health.request_round)
         return {}
 
     return Feature(

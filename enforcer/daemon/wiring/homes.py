@@ -46,7 +46,7 @@ def wire(
     root = base.start.root
     managers = StackManagers(core.view, resources, root)
     tracker = HomeTracker(root, base.me, core.devices, core.leases, lambda: peers.records, managers, StackUsers(root))
-    verdicts = HomeStackVerb(tracker, core.client, base.store_state, peers, managers, refresh_hold)
+    verdicts = HomeStackVerb(tracker, core.client, base.store_health, peers, managers, refresh_hold)
     holders = VolumeHolderVerb(
         core.client, core.devices.catalogue, base.policy, groups, base.volume_maps, blocker_handler, peers
     )

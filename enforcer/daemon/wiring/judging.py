@@ -72,7 +72,7 @@ def _make_judge(
     replicas: ReplicaFlags,
     outdated: OutdatedWatch,
     inherit: InheritClaim | None,
-    doubts: DiskComparisons | None,
+    comparisons: DiskComparisons | None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the daemon call this too, so that a new stage meets every old test."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -93,10 +93,10 @@ def _make_judge(
         ReaderStage(leases, devices.catalogue, disks, (volume_stages.use, agreement.decide), replicas),
         paths=PathStage(core.reservations, policy).admit,
         namespaces=partial(pass_other_namespace, disks),
-        new_disks=NewDiskStage(devices, policy, base.store_state, fencings, inherit).wait,
-        compared_disks=ComparedDiskStage(devices, policy, base.store_state, fencings, doubts),
+        new_disks=NewDiskStage(devices, policy, base.store_health, fencings, inherit).wait,
+        compared_disks=ComparedDiskStage(devices, policy, base.store_health, fencings, comparisons),
         cut_maps=CutMapStage(base.run_dir).refuse,
-        dead_maps=partial(refuse_dead_map, leases.vacancy.gone_disks),
+        dead_maps=partial(refuse_dead_map, leases.idle_check.gone_disks),
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
         early_reads=BtrfsEarlyReads(devices, leases, disks),
@@ -130,7 +130,7 @@ async def wired(
     pools: PoolWatch,
     outdated: OutdatedWatch,
     inherit: InheritClaim | None,
-    doubts: DiskComparisons | None,
+    comparisons: DiskComparisons | None,
 ) -> AsyncIterator[JudgingFeature]:
     """Yield the judging feature, and at exit stop the work for callers that still wait.
 
@@ -151,13 +151,13 @@ async def wired(
         pools=pools,
         replicas=replicas,
         inherit=inherit,
-        doubts=doubts,
+        comparisons=comparisons,
         outdated=outdated,
     )
     release_notices = ReleaseNotices(devices, leases, volumes.wishes)
     in_time = DeadlineJudge(with_pools, preparation, policy, devices.catalogue, base.store.name, core.leases.is_covered)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
-    requests = PendingRequests(tables, in_time, leases.taking.end_permit, recorder, kernel.answer)
+    requests = PendingRequests(tables, in_time, leases.acquirer.end_permit, recorder, kernel.answer)
     event_handler = KernelEventHandler(
         devices,
         leases,
@@ -166,7 +166,7 @@ async def wired(
         base.store.name,
         schedule_scan,
         late=requests.late.get,
-        adopted=lambda: base.store_state.adopted,
+        adopted=lambda: base.store_health.adopted,
         outdated=outdated,
     )
     try:

@@ -40,7 +40,7 @@ def make_leases(
     uses: UseCounts,
     disks: DiskAccess,
     reservations: Reservations,
-    tell: LedgerListener,
+    listener: LedgerListener,
     *,
     paths: PathChecks,
     binding: TermsBinding,
@@ -52,28 +52,28 @@ def make_leases(
 
     ``is_stopped(resource)``: it has uses that were stopped, because their lease was taken over.
     """
-    ledger = LeaseLedger(client.store, devices, reservations, LunLocks(lambda: boot_ns()), tell, is_stopped)
+    ledger = LeaseLedger(client.store, devices, reservations, LunLocks(lambda: boot_ns()), listener, is_stopped)
     readers = Readers(devices.catalogue, uses, disks)
     sharing = SharingChecks(ledger.held, devices.entries, uses, readers)
     kept = KeptLeases(ledger.held)
     waivers = Waivers(ledger, client.session, disks)
     partitions = PartitionTables(devices, disks)
-    freshness = CacheInvalidator(devices, uses, partitions, disks)
-    vetoes = MarkChecker(client.store, devices, uses, client.me.node, disks)
-    vacancy = IdleCheck(devices, uses, disks)
+    invalidator = CacheInvalidator(devices, uses, partitions, disks)
+    mark_checker = MarkChecker(client.store, devices, uses, client.me.node, disks)
+    idle_check = IdleCheck(devices, uses, disks)
     scans = UsageScanner(devices.uses.older, uses, devices.uses.describe_use)
-    releases = LeaseReleaser(ledger, uses, partitions, vacancy, vetoes.clean_releases)
-    comparison = StoreComparison(client, ledger, vetoes, freshness)
-    idle = IdleLuns(ledger, paths, vacancy, vetoes, freshness, checks)
-    disk_checks = DiskChecks(ledger, paths, vetoes, freshness, scans)
-    taking = LeaseAcquirer(
+    releaser = LeaseReleaser(ledger, uses, partitions, idle_check, mark_checker.clean_releases)
+    comparison = StoreComparison(client, ledger, mark_checker, invalidator)
+    idle_luns = IdleLuns(ledger, paths, idle_check, mark_checker, invalidator, checks)
+    disk_checks = DiskChecks(ledger, paths, mark_checker, invalidator, scans)
+    acquirer = LeaseAcquirer(
         client,
         ledger,
-        releases,
+        releaser,
         sharing=sharing,
         readers=readers,
         waivers=waivers,
-        mark_checker=vetoes,
+        mark_checker=mark_checker,
         disk_checks=disk_checks,
         binding=binding,
         checks=checks,
@@ -84,17 +84,17 @@ def make_leases(
         devices,
         ledger,
         uses=uses,
-        taking=taking,
-        releases=releases,
+        acquirer=acquirer,
+        releaser=releaser,
         comparison=comparison,
         readers=readers,
         kept=kept,
         waivers=waivers,
         paths=paths,
         partitions=partitions,
-        vetoes=vetoes,
-        idle=idle,
-        vacancy=vacancy,
+        mark_checker=mark_checker,
+        idle_luns=idle_luns,
+        idle_check=idle_check,
         scans=scans,
         disk_checks=disk_checks,
         is_stopped=is_stopped,

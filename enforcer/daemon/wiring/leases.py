@@ -88,7 +88,7 @@ def wire(
     promises = Promises(
         devices.catalogue,
         base.run_dir,
-        store=base.store_state,
+        store=base.store_health,
         root=disks.root,
         reserved=reservations.can_promise,
         used=uncounted.may_be_written,
@@ -103,9 +103,9 @@ def wire(
         facts={HOST: host} if host != me.node else None,
         multi_attached=partial(is_multi_attached, devices, base.policy) if alone else None,
     )
-    events = LeaseEvents(base.news)
+    events = LeaseEvents(base.event_publisher)
     writers = UnleasedWriters(devices, uncounted, disks)
-    binding = TermsBinding(terms.no_lease_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
+    binding = TermsBinding(terms.no_lease_marker(base.run_dir, base.settings.store), base.store_health, session.facts)
     notify = fan_out(
         promises.publish,
         binding.on_leases_changed,
@@ -120,7 +120,7 @@ def wire(
     stopper = UseStopper(devices, uses, disks, raw_users, shut_down, notice)
     takeovers = TakeoverWatch(
         client,
-        base.store_state,
+        base.store_health,
         devices,
         LeaseNotes(base.run_dir / LEASE_NOTES, me.boot_id),
         stopper,
@@ -130,7 +130,7 @@ def wire(
     )
     notify = notify if alone else fan_out(notify, takeovers.on_leases_changed)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
-    checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, on_refusal)
+    checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_health, on_refusal)
 
     def fences_itself() -> bool:
         return current_offer(base.run_dir, CutReadiness("")).guarantee is not Guarantee.NONE
@@ -190,7 +190,7 @@ def wire(
         on_leases=(binding.after_round, partial(review_spared_luns, bystanders, reservations, leases)),
         early_loops=() if alone else (takeovers.run,),
         loops=(
-            leases.releases.run,
+            leases.releaser.run,
             promises.run,
             partial(events.run, client.session.is_live),
             partial(watch.run, deadlines.renew_s),

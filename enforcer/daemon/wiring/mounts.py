@@ -34,13 +34,13 @@ def wire(base: Base, core: Core) -> MountsFeature:
         core.devices,
         core.tables,
         base.policy,
-        base.news,
+        base.event_publisher,
         memory,
         root,
         changed=commands.on_mount_event,
         found=notes.on_found,
     )
-    cluster = ClusterMounts(base.me, base.store, own, base.store_state)
+    cluster = ClusterMounts(base.me, base.store, own, base.store_health)
     return MountsFeature(
         add_mount_points=partial(with_mount_points, base.me.boot_id, own.current, make_mount_board(base.store)),
         reading={"cluster-mounts": cluster.answer},

@@ -23,13 +23,13 @@ class PoolsFeature(Feature):
 
 
 def wire(base: Base, core: Core) -> PoolsFeature:
-    watch = PoolWatch(core.devices, core.leases, base.disks, base.policy, base.store_state)
+    watch = PoolWatch(core.devices, core.leases, base.disks, base.policy, base.store_health)
 
     def on_kernel_event(event: KernelEvent) -> None:
         if event.kind is EventKind.USE_END:
             watch.on_use_ended(event.dev)
 
-    let_go = partial(is_being_released, core.client)
-    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, let_go, core.client.store.leases)
+    is_releasing = partial(is_being_released, core.client)
+    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, is_releasing, core.client.store.leases)
     late = LateMembers(core.devices, core.leases, watch.reader)
     return PoolsFeature(watch=watch, older=older, on_kernel_event=(on_kernel_event,), loops=(watch.run, late.run))

@@ -31,9 +31,9 @@ async def wired(base: Base, core: Core, resolver: DeviceResolver) -> AsyncIterat
     runs = PreparationRuns(base.run_dir, base.recorder.notice, core.leases.uses.is_mounted_or_open, commands)
     runs.restore()
     try:
-        clearing = UmountClearer(base.policy, core.devices.catalogue, commands, base.recorder.notify_caller)
-        preparation = MountPreparation(base.policy, runs, resolver.resolve, clearing)
-        outlook = OutlookVerb(base.policy, preparation, base.store_state, core.view, lambda: core.devices.known)
+        clearer = UmountClearer(base.policy, core.devices.catalogue, commands, base.recorder.notify_caller)
+        preparation = MountPreparation(base.policy, runs, resolver.resolve, clearer)
+        outlook = OutlookVerb(base.policy, preparation, base.store_health, core.view, lambda: core.devices.known)
         verbs = {**PrepareVerbs(preparation).verbs(), "prepare-outlook": outlook.answer}
         yield PreparingFeature(preparation=preparation, acting=verbs, on_kernel_event=(preparation.on_event,))
     finally:

@@ -117,7 +117,7 @@ def wire(
             neighbours,
             core.uncounted,
             covered,
-            base.store_state,
+            base.store_health,
             on_store_read=features.on_store_read,
             on_leases=features.on_leases,
             report=rebuild.report,
@@ -136,7 +136,7 @@ def wire(
             partial(
                 sections.store_section,
                 store,
-                base.store_state,
+                base.store_health,
                 conflicts,
                 core.session.is_keeper_running,
                 core.session.granted_ttl_s,
@@ -174,9 +174,9 @@ def _absent_nodes(base: Base, core: Core, neighbours: NeighbourExchange, peer_us
 
     assert isinstance(store, KubernetesStore), "no other store tells only of nodes nearby"
     ttl_s = base.settings.store.deadlines().ttl_s
-    departures = NodeRetirer(store.api, base.me, store.readiness, partial(base.recorder.notice, "node-retire"))
-    departed = DepartedNodes(departures, ttl_s, neighbours.publish_again)
-    ended = partial(departures.luns_with_only_fenced_peers, counts=has_claim_on)
+    retirer = NodeRetirer(store.api, base.me, store.readiness, partial(base.recorder.notice, "node-retire"))
+    departed = DepartedNodes(retirer, ttl_s, neighbours.publish_again)
+    ended = partial(retirer.luns_with_only_fenced_peers, counts=has_claim_on)
     return Feature(on_leases=(fenced_peers(departed.only_fenced, ended, ttl_s / 4).on_leases,), loops=(departed.run,))
 
 

@@ -51,7 +51,7 @@ def wired(
     """Yield the feature, and keep the threads that read disks until exit."""
     own = OwnDevices(core.devices, core.leases, core.tables, core.session, base.me.node)
     who = WhoVerb(
-        base.me, own, base.store, core.view, conflicts, unguarded_writers, state=base.store_state, places=places
+        base.me, own, base.store, core.view, conflicts, unguarded_writers, state=base.store_health, places=places
     )
     with closing(LayerReader(base.me.node, base.disks)) as inspector:
         yield Feature(

@@ -88,8 +88,8 @@ def unchanged_compares(
     """
     if not one_by_one:
         return [if_unwritten_since(kind, revision) for kind in (layout.last_grants, layout.clean_releases)]
-    turns = [if_range_unwritten_since(layout.last_grant(each.lun), "", revision) for each in found]
-    return [*turns, *(if_unwritten_since(layout.clean_releases_of(each.lun), revision) for each in found)]
+    no_grants = [if_range_unwritten_since(layout.last_grant(each.lun), "", revision) for each in found]
+    return [*no_grants, *(if_unwritten_since(layout.clean_releases_of(each.lun), revision) for each in found)]
 
 
 def put_op(layout: KeyLayout, record: CleanRelease) -> Json:

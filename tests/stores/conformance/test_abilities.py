@@ -179,7 +179,7 @@ async def a_new_node_grants_only_after_its_wait(c: Cluster, place: Path) -> None
     with pytest.MonkeyPatch.context() as patch:
         waits(600)
         denied = await node.take("a", budget_s=0.5)
-        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.UNKNOWN
+        assert isinstance(denied, Denied) and denied.status is LeaseStatus.UNKNOWN
         assert "not a restored copy" in node.store.join_wait_reason
         waits(0)
         await node.must_take("a")

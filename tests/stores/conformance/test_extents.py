@@ -23,7 +23,7 @@ def store(cluster):
 async def gets(node, name, sectors="", mode=Mode.EX, handover=None):
     claim = Claim(ResourceId.parse(name), mode, extents.parse(sectors), handover)
     answer = await node.store.acquire(frozenset({claim}), {"comm": "test"}, budget_s=60)
-    assert isinstance(answer, Granted) or answer.standing is LeaseStatus.ELSEWHERE, answer
+    assert isinstance(answer, Granted) or answer.status is LeaseStatus.ELSEWHERE, answer
     return answer.token if isinstance(answer, Granted) else 0
 
 

@@ -62,7 +62,7 @@ async def tokens(node, *numbers):
 
 async def refusers(node, *numbers):
     answer = await ask(node, *numbers)
-    assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
+    assert isinstance(answer, Denied) and answer.status is LeaseStatus.ELSEWHERE, answer
     return sorted((held.lease.resource, held.lease.holder.node) for held in answer.blocking)
 
 

@@ -22,7 +22,7 @@ def test_of_two_nodes_that_ask_for_different_members_one_gets_all(cluster):
         one, two = await c.boot("node-1"), await c.boot("node-2")
         first = await asks(one, "a")
         denied = await asks(two, "b")
-        assert denied.standing is LeaseStatus.ELSEWHERE and "LVM RAID vg/books" in denied.reason, denied
+        assert denied.status is LeaseStatus.ELSEWHERE and "LVM RAID vg/books" in denied.reason, denied
         second = await asks(one, "b")
         assert isinstance(second, Granted) and second.token > first.token
         stored = [held.lease for held in await two.store.leases()]

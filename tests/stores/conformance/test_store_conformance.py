@@ -27,7 +27,7 @@ def test_of_many_nodes_that_race_for_one_resource_exactly_one_wins(cluster: Clus
             answers = await asyncio.gather(*(node.take(f"lun-{round_}") for node in nodes))
             assert sum(isinstance(a, Granted) for a in answers) == 1
             refused = [a for a in answers if isinstance(a, Denied)]
-            assert all(a.standing is LeaseStatus.ELSEWHERE and len(a.blocking) == 1 for a in refused), refused
+            assert all(a.status is LeaseStatus.ELSEWHERE and len(a.blocking) == 1 for a in refused), refused
 
     play(cluster, scenario)
 
@@ -281,7 +281,7 @@ def test_an_empty_wish_is_no_permit(cluster: Cluster) -> None:
         node = await c.boot("node-1")
         answer = await node.store.acquire(frozenset(), {}, budget_s=1)
         assert isinstance(answer, Denied)
-        assert answer.standing is LeaseStatus.UNKNOWN
+        assert answer.status is LeaseStatus.UNKNOWN
 
     play(cluster, scenario)
 
@@ -292,7 +292,7 @@ def test_a_name_is_leased_like_a_disk_and_leaves_nothing_behind(cluster: Cluster
         vip, others = (str(resource_of(name)) for name in ("VIP büro/1 50%", "VIP büro/2 50%"))
         first = await one.must_take(vip)
         denied = await two.take(vip)
-        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(denied, Denied) and denied.status is LeaseStatus.ELSEWHERE
         assert [name_of(held.lease.resource) for held in denied.blocking] == ["VIP büro/1 50%"]
         await two.must_take(others)
         await one.give(first.token, vip)

@@ -102,7 +102,7 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
                 if isinstance(answer, Granted):
                     granted[f"lun-{n}"] = answer.token
                 else:
-                    assert answer.standing is LeaseStatus.UNKNOWN
+                    assert answer.status is LeaseStatus.UNKNOWN
                     unsure.append(f"lun-{n}")
 
         writing = asyncio.create_task(go_on())
@@ -111,7 +111,7 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
         asked = (one, "a"), (one, "c", "d"), (two, "a"), (two, "d", "e")
         for answer in await asyncio.gather(*(ask(e, *each) for each in asked)):
             # held here, held there or free: it makes no difference
-            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN, answer
+            assert isinstance(answer, Denied) and answer.status is LeaseStatus.UNKNOWN, answer
             assert answer.reason and answer.remedy and not answer.blocking
         over.set()
         await writing
@@ -139,7 +139,7 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
         again = await one.must_take("a", "b")
         assert (again.token, again.fresh) == (held.token, False)
         refused = await two.take("a")
-        assert isinstance(refused, Denied) and refused.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(refused, Denied) and refused.status is LeaseStatus.ELSEWHERE
         with contextlib.suppress(LeaseLost):  # it may have been carried out late
             await one.give(going.token, "going")
         for name in ("going", "c", "d", "e", *unsure):  # whoever was refused left nothing that nobody can get
@@ -182,8 +182,8 @@ def test_an_answer_that_comes_too_late_denies_and_what_it_granted_stays_with_nob
             asking = asyncio.create_task(ask(e, one, "given-back", "asked-again"))
             await asyncio.sleep(e.budget_s / 2)
             other, answer = await ask(e, two, "kept"), await asking
-            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN, answer
-            assert isinstance(other, Denied) and other.standing in (LeaseStatus.UNKNOWN, LeaseStatus.ELSEWHERE), other
+            assert isinstance(answer, Denied) and answer.status is LeaseStatus.UNKNOWN, answer
+            assert isinstance(other, Denied) and other.status in (LeaseStatus.UNKNOWN, LeaseStatus.ELSEWHERE), other
             await e.slow(0.0)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(3):
@@ -204,7 +204,7 @@ def test_an_answer_that_comes_too_late_denies_and_what_it_granted_stays_with_nob
             (left,) = await two.store.leases(name)
             assert left.lease.holder == one.holder
             refused = await two.take(name)
-            assert isinstance(refused, Denied) and refused.standing is LeaseStatus.ELSEWHERE
+            assert isinstance(refused, Denied) and refused.status is LeaseStatus.ELSEWHERE
             if name == "given-back":  # as the daemon does with what it did not know to hold
                 await one.give(left.lease.token, name)
             else:
@@ -263,7 +263,7 @@ def test_a_node_that_renews_stays_and_one_that_falls_silent_is_stranded_until_it
             await e.renew(one)
             live = await two.take("a")
             assert isinstance(live, Denied) and live.reason == f"in use on node-1 since {held.leases[0].since}", live
-            assert live.standing is LeaseStatus.ELSEWHERE and not live.remedy
+            assert live.status is LeaseStatus.ELSEWHERE and not live.remedy
             assert [h.liveness for h in live.blocking] == [Liveness.LIVE]
             if time.monotonic() >= end:
                 break
@@ -278,7 +278,7 @@ def test_a_node_that_renews_stays_and_one_that_falls_silent_is_stranded_until_it
         await soon("it is gone", gone)
         for _ in range(2):
             stranded = await two.take("a")
-            assert isinstance(stranded, Denied) and stranded.standing is LeaseStatus.ELSEWHERE, stranded
+            assert isinstance(stranded, Denied) and stranded.status is LeaseStatus.ELSEWHERE, stranded
             assert [h.liveness for h in stranded.blocking] == [Liveness.STRANDED]
             assert stranded.reason == "stranded: node-1 (boot id boot-of-node-1) is gone but may still write"
             assert stranded.remedy == "enforcer fence confirm node-1 --boot-id boot-of-node-1"

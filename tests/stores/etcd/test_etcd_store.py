@@ -33,7 +33,7 @@ def test_without_a_session_not_even_what_is_ours_is_permitted(etcd_cluster: Clus
         await Etcd(EtcdClient([str(c.where)])).lease_revoke(one.lease_id, budget_s=30)
         late = await one.take("a")
         assert isinstance(late, Denied)
-        assert late.standing is LeaseStatus.UNKNOWN
+        assert late.status is LeaseStatus.UNKNOWN
 
     play(etcd_cluster, scenario)
 
@@ -108,7 +108,7 @@ def test_an_absent_server_denies_and_a_second_endpoint_permits(
         answer = await node.take("a", budget_s=0.5)
         assert time.monotonic() - begun < 30
         assert isinstance(answer, Denied)
-        assert answer.standing is LeaseStatus.UNKNOWN
+        assert answer.status is LeaseStatus.UNKNOWN
         with pytest.raises(StoreUnavailable):
             await node.store.leases()
 
@@ -130,7 +130,7 @@ def test_a_grant_whose_answer_was_lost_is_recognised_and_fresh(etcd_cluster: Clu
             proxy.met, proxy.wanted = 0, writes  # now every answer is lost, until the budget is over
             denied = await node.take("c", budget_s=0.4)
             assert isinstance(denied, Denied)
-            assert denied.standing is LeaseStatus.UNKNOWN
+            assert denied.status is LeaseStatus.UNKNOWN
             proxy.fate = "pass"
             assert len(await node.store.leases("c")) == 1, "it was carried out nevertheless"
             assert (await node.must_take("c")).fresh, "its caches were never dropped"
@@ -196,7 +196,7 @@ def test_a_session_that_ends_between_read_and_write_gets_nothing(etcd_cluster: C
             proxy.go.set()
             denied = await taking
             assert isinstance(denied, Denied)
-            assert denied.standing is LeaseStatus.UNKNOWN
+            assert denied.status is LeaseStatus.UNKNOWN
             assert not await node.store.leases()
 
     play(etcd_cluster, scenario)
@@ -210,7 +210,7 @@ def test_an_unreadable_record_in_the_subtree_denies(etcd_cluster: Cluster, etcd:
             await raw.write([], [put(layout.subtree(lun) + rest, value)], budget_s=2)
             answer = await node.take(lun)
             assert isinstance(answer, Denied)
-            assert answer.standing is LeaseStatus.UNKNOWN
+            assert answer.status is LeaseStatus.UNKNOWN
             assert "cannot be read" in answer.reason
         assert isinstance(await node.take("w"), Granted), "only who meets it is denied"
         await raw.write([], [put(layout.fence("node-2", "b2"), write_fence("root"))], budget_s=2)

@@ -71,9 +71,9 @@ class Machine(Snapshot):
         return await self.call(mount(target=STAGED.encode(), flags=AskFlag.READ_ONLY, **more))
 
     async def end(self):
-        self.node.leases.taking.end_permit(5)
+        self.node.leases.acquirer.end_permit(5)
         self.node.leases.readers.forget_unused()
-        await self.node.leases.releases.release_unused()
+        await self.node.leases.releaser.release_unused()
 
 
 @pytest.fixture

@@ -68,7 +68,7 @@ def refused(verdict):
 
 
 async def holders(node):
-    await node.node.leases.releases.release_unused()
+    await node.node.leases.releaser.release_unused()
     return [(held.lease.holder.node, held.lease.mode) for held in await node.member.store.leases(B.lun)]
 
 
@@ -153,7 +153,7 @@ def test_a_holder_that_has_rebooted_or_leaves_meanwhile_is_not_waited_for(pair):
         await until(one.member.store.questions.unanswered)
         one.unmap(old)
         one.node.count(SECOND, uses=0)
-        await one.node.leases.releases.release_unused()
+        await one.node.leases.releaser.release_unused()
         await joining
 
         await two.member.crash()

@@ -51,7 +51,7 @@ def test_nobody_gets_anything_until_it_is_dead_and_nothing_of_its_own_before_it_
             assert took_s < 30
             if isinstance(answer, Granted):
                 break
-            assert answer.standing is LeaseStatus.UNKNOWN
+            assert answer.status is LeaseStatus.UNKNOWN
             assert time.monotonic() - died < 120
             if time.monotonic() - died < 10:
                 with pytest.raises(StoreUnavailable):

@@ -120,7 +120,7 @@ def test_changes_of_different_luns_share_a_step_and_each_gets_its_own_answer(
         names = [f"wwn-{number}" for number in range(20)]
         others = take(one, "theirs"), release(one, "old", old.token), release(one, "never", old.token)
         refused, released, lost, *granted = await together(one, *others, *(take(one, name) for name in names))
-        assert isinstance(refused, Denied) and refused.standing is not LeaseStatus.UNKNOWN
+        assert isinstance(refused, Denied) and refused.status is not LeaseStatus.UNKNOWN
         assert released is None and isinstance(lost, LeaseLost)
         assert {each.token for each in granted} == {theirs.token + 1}
         assert [[str(lease.resource) for lease in each.leases] for each in granted] == [[name] for name in names]
@@ -185,7 +185,7 @@ def test_a_shared_write_that_fails_grants_nothing_and_what_it_left_gets_a_new_to
 
         monkeypatch.setattr(area.RecordArea, "write", unconfirmed)
         answers = await together(one, take(one, "a"), take(one, "b"))
-        assert [(each.standing, each.reason) for each in answers] == 2 * [(LeaseStatus.UNKNOWN, "the path has failed")]
+        assert [(each.status, each.reason) for each in answers] == 2 * [(LeaseStatus.UNKNOWN, "the path has failed")]
         (left,) = await two.leases("b")
         again = await must_take(one, "b")
         assert again.fresh and again.token > left.lease.token

@@ -50,7 +50,7 @@ async def must_take(store: SanlockStore, name: str) -> Granted:
 
 async def unknown(store: SanlockStore, name: str, *, budget_s: float = 5.0) -> str:
     answer = await take(store, name, budget_s=budget_s)
-    assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN, answer
+    assert isinstance(answer, Denied) and answer.status is LeaseStatus.UNKNOWN, answer
     assert answer.remedy
     return answer.reason
 
@@ -169,7 +169,7 @@ def test_a_write_that_comes_after_the_lease_was_given_away_undoes_nothing_and_is
         assert paused.is_set()
         assert await held(one) == await held(two) == {("a", "node-2")}
         answer = await take(one, "a")
-        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(answer, Denied) and answer.status is LeaseStatus.ELSEWHERE
 
     play(sanlock_hosts, tmp_path, scenario)
 
@@ -341,7 +341,7 @@ def test_records_that_do_not_fit_are_refused_and_change_nothing(sanlock_hosts: S
         await must_take(two, "a")
         claims = frozenset(Claim(ResourceId(f"lun-{n}")) for n in range(600))
         answer = await one.acquire(claims, {"fstype": "ext4"}, budget_s=10)
-        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN and "do not fit" in answer.reason
+        assert isinstance(answer, Denied) and answer.status is LeaseStatus.UNKNOWN and "do not fit" in answer.reason
         assert await held(one) == {("a", "node-2")}
 
     play(sanlock_hosts, tmp_path, scenario)

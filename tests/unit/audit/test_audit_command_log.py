@@ -68,7 +68,7 @@ def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(
             acting=verbs,
             audit=log,
             group=None,
-            news=EventPublisher(ORIGIN.node),
+            event_publisher=EventPublisher(ORIGIN.node),
             for_peer={},
             notice=lambda *_: None,
         )

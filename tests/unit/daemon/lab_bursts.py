@@ -144,7 +144,7 @@ class Group:
 
     def end(self, *some: int) -> None:
         for number in some:
-            self.node.leases.taking.end_permit(100 + number)
+            self.node.leases.acquirer.end_permit(100 + number)
 
     @contextlib.asynccontextmanager
     async def queued(self, first: int, *others: int) -> AsyncIterator[dict[int, asyncio.Task[Verdict]]]:

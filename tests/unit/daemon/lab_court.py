@@ -137,7 +137,7 @@ class Court:
             me=node.client.me,
             policy=node.current,
             store=node.store,
-            store_state=StoreHealth(),
+            store_health=StoreHealth(),
             recorder=SimpleNamespace(
                 record_verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))
             ),
@@ -165,7 +165,7 @@ class Court:
             replicas=self.replicas,
             outdated=outdated_watch_of(node),
             inherit=None,
-            doubts=None,
+            comparisons=None,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

@@ -83,7 +83,7 @@ async def table(host, name, target="linear"):
     request.resolved.named_table = DmTable("map", "", host.numbers[name], targets) if name else None
     request.resolved.table = DmTable("map", "", None, targets)
     request.deadline_ns = TABLE.asked_ns + int(100 * LONG_S * 1e9)
-    return await refuse_dead_map(host.leases.vacancy.gone_disks, request)
+    return await refuse_dead_map(host.leases.idle_check.gone_disks, request)
 
 
 def error_table(host, monkeypatch):

@@ -65,8 +65,8 @@ class Site:
         device = self.node.there[device] if isinstance(device, DevNum) else device
         with request_clock.running(deadline_s):
             outcome = await self.node.leases.acquire(device, 1, {}, budget_s=LONG_S, want=LeaseTerms(asker=asker))
-        self.node.leases.taking.end_permit(1)
-        await self.node.leases.releases.release_unused()
+        self.node.leases.acquirer.end_permit(1)
+        await self.node.leases.releaser.release_unused()
         return outcome
 
     async def lvm_asks(self, **more):

@@ -378,7 +378,7 @@ class Node:
     async def hold(self, device: Device) -> Granted:
         """Take it for a use that has begun and is over."""
         granted = await self.take(device)
-        self.leases.taking.end_permit(1)
+        self.leases.acquirer.end_permit(1)
         return granted
 
     def held(self) -> dict[ResourceId, tuple[int, str]]:

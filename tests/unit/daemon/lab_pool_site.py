@@ -91,7 +91,7 @@ class Site:
     async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
         node, self.tool_runs = self.node, True
         verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more)))[1]
-        node.leases.taking.end_permit(5)
+        node.leases.acquirer.end_permit(5)
         return verdict
 
     async def zfs(self, command, config=MIRROR):
@@ -107,7 +107,7 @@ class Site:
             await self.older.acquire_missing_leases(
                 SimpleNamespace(record_conflict=lambda device, _: self.conflicts.append(device.resources))
             )
-            await self.node.leases.releases.release_unused()
+            await self.node.leases.releaser.release_unused()
         return set(self.store.ours())
 
     def admitted(self):

@@ -71,7 +71,7 @@ class Shared:
         self.node.tables.uses[dev.to_kernel()] = abi.UseEntry(
             dev=dev.to_kernel(), tgid=GUEST, flags=abi.UseFlag.BY_PROGRAM
         )
-        self.node.leases.taking.end_permit(entry().number)
+        self.node.leases.acquirer.end_permit(entry().number)
 
     async def load(self, dev: DevNum, first: int, length: int) -> Verdict:
         """Only the request: the map stays as it is."""

@@ -16,7 +16,7 @@ events = st.one_of(
     st.builds(life.Asked, st.booleans()),
     st.builds(life.StoreGranted, tokens, st.booleans(), st.booleans()),
     st.just(life.NotGranted()),
-    st.just(life.CacheDropped()),
+    st.just(life.MadeUsable()),
     st.builds(life.Adopted, tokens, st.booleans()),
     st.builds(life.StoreRead, st.none() | tokens),
     st.just(life.Unused()),
@@ -36,7 +36,7 @@ def test_whatever_happens(history: list[life.Event]) -> None:
         if LeaseAction.RELEASE in actions:
             assert before.phase in (Phase.CLOSING, Phase.TAKEN_OVER) and not state.live
         if LeaseAction.PERMIT in actions:
-            assert state.live and (not state.stale or LeaseAction.FRESHEN in actions)
+            assert state.live and (not state.unusable or LeaseAction.MAKE_USABLE in actions)
         if before.uncertain and state.live:
             assert isinstance(event, life.StoreGranted | life.Adopted | life.StoreRead), (
                 "only the store leads back to live"
@@ -47,7 +47,7 @@ def test_whatever_happens(history: list[life.Event]) -> None:
 
 def test_it_is_released_in_three_steps() -> None:
     closing, actions = step(LIVE, life.Unused())
-    assert (closing.phase, actions) == (Phase.CLOSING, (LeaseAction.PUBLISH, LeaseAction.LOOK))
+    assert (closing.phase, actions) == (Phase.CLOSING, (LeaseAction.PUBLISH, LeaseAction.CHECK_USES))
     assert step(closing, life.UsesChecked(False)) == (LIVE, (LeaseAction.PUBLISH,))
     sent, actions = step(closing, life.UsesChecked(True))
     assert actions == (LeaseAction.RELEASE,)
@@ -60,7 +60,7 @@ def test_what_the_store_does_not_know_is_not_live() -> None:
     lost, actions = step(LIVE, life.StoreRead(None))
     assert (lost.phase, actions) == (Phase.TAKEN_OVER, (LeaseAction.PUBLISH,))
     assert step(lost, life.Asked(True))[1] == (LeaseAction.ASK,)
-    assert step(lost, life.StoreGranted(9, True, False))[0] == LeaseState(Phase.LIVE, 9, 9, stale=True)
+    assert step(lost, life.StoreGranted(9, True, False))[0] == LeaseState(Phase.LIVE, 9, 9, unusable=True)
 
 
 @pytest.mark.parametrize("event", [life.StoreGranted(2, True, True), life.StoreRead(2), life.Adopted(2, True)])
@@ -72,16 +72,16 @@ def test_a_lower_token_than_ever_seen_is_nobodys(event: life.Event) -> None:
 
 
 def test_a_grant_is_freshened_unless_it_was_in_use_here_all_the_time() -> None:
-    assert LeaseAction.FRESHEN in step(LeaseState(), life.StoreGranted(4, True, True))[1]
-    assert LeaseAction.FRESHEN in step(LIVE, life.StoreGranted(4, True, True))[1], "idle: nobody knows who wrote"
-    assert LeaseAction.FRESHEN not in step(LIVE, life.StoreGranted(4, True, False))[1]
-    assert LeaseAction.FRESHEN not in step(LeaseState(), life.StoreGranted(4, False, True))[1]
+    assert LeaseAction.MAKE_USABLE in step(LeaseState(), life.StoreGranted(4, True, True))[1]
+    assert LeaseAction.MAKE_USABLE in step(LIVE, life.StoreGranted(4, True, True))[1], "idle: nobody knows who wrote"
+    assert LeaseAction.MAKE_USABLE not in step(LIVE, life.StoreGranted(4, True, False))[1]
+    assert LeaseAction.MAKE_USABLE not in step(LeaseState(), life.StoreGranted(4, False, True))[1]
 
 
 def test_a_reserved_lease_that_was_being_released_is_stale_until_it_is_reserved_again() -> None:
     closing = LeaseState(Phase.CLOSING, 3, 3, uncertain=True)
-    assert step(closing, life.StoreGranted(3, fresh=False, idle=True, reserves=True))[0].stale
-    assert not step(LIVE, life.StoreGranted(3, fresh=False, idle=True, reserves=True))[0].stale
+    assert step(closing, life.StoreGranted(3, fresh=False, idle=True, reserves=True))[0].unusable
+    assert not step(LIVE, life.StoreGranted(3, fresh=False, idle=True, reserves=True))[0].unusable
 
 
 def test_what_a_live_lease_becomes_by_the_clock() -> None:

@@ -28,7 +28,7 @@ async def must_not_know(node: Node, *names: str, budget_s: float = 2.0) -> str:
     """The reason of a refusal that is no statement about anybody."""
     answer = await node.take(*names, budget_s=budget_s)
     assert isinstance(answer, Denied), answer
-    assert answer.standing is LeaseStatus.UNKNOWN
+    assert answer.status is LeaseStatus.UNKNOWN
     assert answer.remedy
     assert answer.reason.startswith("the external lease store /"), answer.reason
     return answer.reason

@@ -87,7 +87,7 @@ def test_a_refusal_names_the_holder_and_the_command_that_helps() -> None:
     assert make_refusal((gone,)).reason == "stranded: n2 (boot id b2) is gone but may still write"
     assert make_refusal((gone,)).remedy == "enforcer fence confirm n2 --boot-id b2"
     both = make_refusal((gone, live))
-    assert both.standing is LeaseStatus.ELSEWHERE
+    assert both.status is LeaseStatus.ELSEWHERE
     assert both.reason == "in use on n1 since noon, and 1 more in the way"
     assert not both.remedy, "fencing one does not help while another one lives"
 

@@ -46,7 +46,7 @@ def alone(tmp_path: Path) -> Alone:
 async def must_not_know(node: Node, *names: str, budget_s: float = 2.0) -> Denied:
     answer = await node.take(*names, budget_s=budget_s)
     assert isinstance(answer, Denied)
-    assert answer.standing is LeaseStatus.UNKNOWN
+    assert answer.status is LeaseStatus.UNKNOWN
     return answer
 
 

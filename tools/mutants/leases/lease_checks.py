@@ -12,8 +12,8 @@ MUTANTS = (
         "grant-needs-no-checks",
         "A new lease is usable only after its checks.",
         "enforcer/model/lifecycle.py",
-        "stale=state.stale or unsure)",
-        "stale=state.stale)",
+        "unusable=state.unusable or unsure)",
+        "unusable=state.unusable)",
         f"{_STORY}[ended-use-beside-a-reader]",
     ),
     Mutant(

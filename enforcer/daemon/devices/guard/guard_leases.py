@@ -25,7 +25,7 @@ class GuardLease:
 
     state: GuardLeaseState
     token: int
-    stale: bool = False  # cached blocks of it are not to be trusted yet: whoever comes must ask
+    unusable: bool = False  # cached blocks of it are not to be trusted yet: whoever comes must ask
     shared: bool = False  # other nodes write there too, so the daemon judges every open
     extents: Extents = ()
     raw: bool = False  # taken for a program that has opened the device, or left over from maps that are gone

@@ -151,7 +151,7 @@ class GuardTable:
             not wanted
             or known.device.problem
             or len(leases) < len(wanted)
-            or any(g.stale or g.read_only for g in leases)
+            or any(g.unusable or g.read_only for g in leases)
         ):
             entry.state = GuardState.FREE
             if known.device.in_use:  # the keeper cannot count it, and it may write before its lease is usable

@@ -310,7 +310,7 @@ class LeaseAcquirer:
             for resource in need.device.resources if need.in_use else ():
                 foreign = (held for held in await self._store.leases(resource.lun) if not self._client.is_mine(held))
                 theirs += (held for held in foreign if held.lease.resource.overlaps(resource))
-        return replace(_STOPPED, standing=LeaseStatus.ELSEWHERE, blocking=tuple(theirs)) if theirs else _STOPPED
+        return replace(_STOPPED, status=LeaseStatus.ELSEWHERE, blocking=tuple(theirs)) if theirs else _STOPPED
 
     def _reuse_held(self, wanted: frozenset[ResourceId], need: LeaseNeed) -> Granted | Denied | None:
         """Permit the use under leases that are live here already. Return None if they do not suffice.
@@ -435,7 +435,7 @@ class LeaseAcquirer:
         return frozenset(replace(x, in_use=need.in_use, takes_over=need.takes_over, facts=facts or {}) for x in claims)
 
     def _record_refusal(self, denied: Denied) -> None:
-        if denied.standing is LeaseStatus.ELSEWHERE:
+        if denied.status is LeaseStatus.ELSEWHERE:
             self._others.add_blocking(denied.blocking)
             self._ledger.publish()
         else:

@@ -156,7 +156,7 @@ class DiskChecks:
     async def _invalidate_and_read_marks(
         self,
         granted: set[ResourceId],
-        stale: set[ResourceId],
+        unusable: set[ResourceId],
         mark_read: MarkScan,
         need: LeaseNeed,
         layers: DeviceLayers,
@@ -165,7 +165,7 @@ class DiskChecks:
         asked = [
             x for x, paths in zip(mark_read.questions, mark_read.media, strict=True) if layer_of(paths[0]) in layers
         ]
-        luns, answers = {r.lun for r in stale}, list[Any]()
+        luns, answers = {r.lun for r in unusable}, list[Any]()
         request_clock.step(("the marks of {}", need.device.dev))
         for number, lun in enumerate(luns, 1):  # the marks are read when nothing is cached any more
             more = asked if number == len(luns) else ()
@@ -190,13 +190,13 @@ class DiskChecks:
         self._mark_checker.on_grant([r for r in granted if others.overlaps(r)], others.on_lun)
         for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):
             make_usable(self._ledger, resource, NoBlocks())
-        stale = {r for r in granted if self._held[r].stale}
+        unusable = {r for r in granted if self._held[r].unusable}
         # what is in use here already has marks of our own, and a refusal would prevent nothing
-        reads_marks = stale and not in_use and not terms.raw
-        mark_read = self._mark_checker.plan_scan(stale if reads_marks else ())
+        reads_marks = unusable and not in_use and not terms.raw
+        mark_read = self._mark_checker.plan_scan(unusable if reads_marks else ())
         layers, below = DeviceLayers.VOLUMES if below else DeviceLayers.ALL, below or GrantCheckResult()
         result = (
-            below if below.error else await self._invalidate_and_read_marks(granted, stale, mark_read, need, layers)
+            below if below.error else await self._invalidate_and_read_marks(granted, unusable, mark_read, need, layers)
         )
         if error := result.error:
             then = f"run {error.update}" if isinstance(error, Misplaced) else "try again"
@@ -206,23 +206,23 @@ class DiskChecks:
         answers = (
             [marks[x.about] for x in mark_read.questions] if all(x.about in marks for x in mark_read.questions) else []
         )
-        shared, joined = terms.mode is Mode.CW, all(self._ledger.reservations.is_writer(r.lun) for r in stale)
+        shared, joined = terms.mode is Mode.CW, all(self._ledger.reservations.is_writer(r.lun) for r in unusable)
         check_marks = partial(
             self._mark_checker.check, shared=shared, joined=joined, caller=terms.asker, beside_own=True
         )
-        denied = await check_marks(stale, mark_read, answers) if reads_marks else None
+        denied = await check_marks(unusable, mark_read, answers) if reads_marks else None
         denied = (
-            await self._mark_checker.clean_releases.confirm([self._held[r].lease for r in stale if r in self._held])
+            await self._mark_checker.clean_releases.confirm([self._held[r].lease for r in unusable if r in self._held])
             or denied
         )
         if denied:
             return denied
         if need.in_use:
-            writer = await self._scans.recheck_write_use(need.device.dev) if stale else InUse(None)
-            for resource in stale:
+            writer = await self._scans.recheck_write_use(need.device.dev) if unusable else InUse(None)
+            for resource in unusable:
                 make_usable(self._ledger, resource, replace(writer, has_lock=True))
             return None
-        usable = [make_usable(self._ledger, resource, Checked(tokens[resource])) for resource in stale]
+        usable = [make_usable(self._ledger, resource, Checked(tokens[resource])) for resource in unusable]
         return None if all(usable) else _CHANGED
 
 

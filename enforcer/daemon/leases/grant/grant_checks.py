@@ -43,7 +43,7 @@ class GrantChecks:
         found = []
         for resource in device.resources:
             lease = most_specific(held, resource)
-            if lease is None or held[lease].stale or held[lease].lease.mode not in (Mode.EX, need.terms.mode):
+            if lease is None or held[lease].unusable or held[lease].lease.mode not in (Mode.EX, need.terms.mode):
                 found.append(resource)
         return found
 

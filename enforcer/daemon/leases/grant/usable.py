@@ -20,13 +20,13 @@ def make_usable(ledger: LeaseLedger, resource: ResourceId, proof: Proof) -> bool
     An outdated stack stays barred by the guard's table, whatever its lease admits.
     """
     held = ledger.held.get(resource)
-    if held is None or not held.stale:
+    if held is None or not held.unusable:
         return held is not None
     requested = max(held.permits.values(), default=0) > ledger.locks.now_ns()
     proved = is_sufficient(proof, token=held.state.token, granted_ns=granted_ns(held), requested=requested)
     if not proved or _lacks_reservation(ledger, held):
         return False
-    ledger.held.apply_event(resource, lifecycle.CacheDropped())
+    ledger.held.apply_event(resource, lifecycle.MadeUsable())
     return True
 
 

@@ -185,7 +185,7 @@ class ReleaseNotices:
         outdated = [name for name, entries in self._notes.items() if self._is_outdated(entries, leaving)]
         published = {entry for name, entries in self._notes.items() if name not in outdated for entry in entries}
         new = sorted(leaving.keys() - published)
-        self._leases.releases.schedule_check(leaving[entry] for entry in new)  # an older use has ended without an event
+        self._leases.releaser.schedule_check(leaving[entry] for entry in new)  # an older use has ended without an event
         for first in range(0, len(new), _ENTRIES_PER_NOTE):
             entries = {entry: leaving[entry] for entry in new[first : first + _ENTRIES_PER_NOTE]}
             self._notes[f"{_LEAVING}-{next(self._numbers)}"] = entries

@@ -265,7 +265,7 @@ class LeaseReleaser:
         if not (self.is_idle(resource, held) or self._has_stuck_open(resource, held)):
             if held.permits or self._is_plainly_used(resource):
                 held.kept = None
-            elif held.readopted and (lost := self._idle_check.find_unknown_lun(unexplained=held.stale)):
+            elif held.readopted and (lost := self._idle_check.find_unknown_lun(unexplained=held.unusable)):
                 _record_kept(held, lost)
             return False
         held.uncounted = held.uncounted or self._idle_check.needs_scan(resource)
@@ -292,7 +292,7 @@ class LeaseReleaser:
             if left_over and not await self._are_unopened(held, left_over, slot):
                 return
             unused = not held.permits and (left_over or self.is_idle(resource, held))  # a use may have begun meanwhile
-            if unused and LeaseAction.LOOK in self._held.apply_event(resource, lifecycle.Unused()):
+            if unused and LeaseAction.CHECK_USES in self._held.apply_event(resource, lifecycle.Unused()):
                 await self._close_and_release(resource, held, left_over, slot)
 
     def _should_keep_waiting(self, held: OwnLease, late: KeptReason) -> bool:
@@ -363,7 +363,7 @@ class LeaseReleaser:
                 await self._end_reservation(resource, held)
             cause, message = KeptCause.STORE, _NOT_RELEASED
             held.release_sent = True
-            await self._clean_releases.release(held.lease, unused=held.stale, wait_for=wait_for)
+            await self._clean_releases.release(held.lease, unused=held.unusable, wait_for=wait_for)
         except LeaseLost as lost:
             log.info("%s: already released: %s", resource, lost)
         except (EnforcerError, OSError) as error:
@@ -428,7 +428,7 @@ class LeaseReleaser:
             counted=any(map(used, devices)) or any(map(self._uses.zfs_may_reopen, devices)),
             inherited=held.readopted,
             # The search is costly, and only matters for an inherited lease.
-            lun_unknown=held.readopted and self._idle_check.has_unknown_lun_in_use(unexplained=held.stale),
+            lun_unknown=held.readopted and self._idle_check.has_unknown_lun_in_use(unexplained=held.unusable),
         )
 
     async def _has_misplaced_partition(self, resource: ResourceId, held: OwnLease) -> bool:

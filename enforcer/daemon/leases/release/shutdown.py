@@ -39,7 +39,7 @@ async def release_at_shutdown(
     async def release() -> None:
         if find_pools is not None:
             await find_pools()
-        await leases.releases.release_unused()
+        await leases.releaser.release_unused()
 
     async def release_all() -> None:
         await release()

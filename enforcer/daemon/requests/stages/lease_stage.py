@@ -105,14 +105,14 @@ class LeaseStage:
             return await self._handle_denial(request, outcome, takes_over=takes_over)
         shares = any(lease.mode is Mode.CW for lease in outcome.leases)
         if shares and request.check_writers and (denied := await during(_WRITERS, request.check_writers())):
-            self._leases.taking.end_permit(request.permit_number)
+            self._leases.acquirer.end_permit(request.permit_number)
             return await self._handle_denial(request, denied)
         if request.resolved.no_use:
             self._leases.keep_for_lost(outcome.leases)
         if boot_ns() - asked_ns > STALE_S * 1e9:  # the manager may have changed its mind
             objection = await self._manager.ask(request)
             if objection is not None:
-                self._leases.taking.end_permit(request.permit_number)
+                self._leases.acquirer.end_permit(request.permit_number)
                 return objection if objection.min_wait_s else objection.verdict
         reason = "the lease is held here" + (FOR_A_READER if request.terms.mode is Mode.PR else "")
         if self._leases.waivers.is_needed():
@@ -179,7 +179,7 @@ class LeaseStage:
             )
         return (
             RetryableRefusal(refusal, step=self._wait_step(denied))
-            if denied.standing is LeaseStatus.ELSEWHERE
+            if denied.status is LeaseStatus.ELSEWHERE
             else refusal
         )
 

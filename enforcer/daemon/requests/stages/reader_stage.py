@@ -117,9 +117,9 @@ class ReaderStage:
         """Permit a reader without a lease. It begins with what is on the disk now."""
         for dev in members:
             if (known := self._devices.known.get(dev)) is not None:
-                await self._leases.taking.release_left_over(known.device, request.terms)
+                await self._leases.acquirer.release_left_over(known.device, request.terms)
             try:
-                await self._disks.ask(CACHES_WAIT, dev, partial(caches.drop_caches, self._disks, dev))
+                await self._disks.ask(CACHES_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev))
             except OSError as error:
                 reason = f"cached blocks of {dev} could not be dropped: {str(error) or 'no answer'}"
                 return request.refuse(Source.POLICY, reason, "try again")

@@ -265,9 +265,11 @@ class NeighbourTracker:
             each: node for each, node in self._other_notifiers.items() if node in found and found[node].record.tells
         }
         unaware = {node for node, each in found.items() if each.considers_unshared(mine.sees)}
-        tells = {*unaware, *self._notify_until, *(node for use in mine.uses for node in use.holders)} - {self._me.node}
+        to_notify = {*unaware, *self._notify_until, *(node for use in mine.uses for node in use.holders)} - {
+            self._me.node
+        }
         await self._own.change(
-            lambda _: guard_modes.encode_fields(me, choice.nodes, choice.misses) | {"tells": sorted(tells)}
+            lambda _: guard_modes.encode_fields(me, choice.nodes, choice.misses) | {"tells": sorted(to_notify)}
         )
         kept = {*choice.nodes.values(), *choice.misses, *self._other_notifiers.values(), *unaware}
         kept |= {node for node, each in found.items() if each.record.uses and each.record.sees & mine.sees}

@@ -125,7 +125,7 @@ def test_a_lost_leader_costs_no_session_no_lease_and_no_deadline(nodes: Nodes, m
             held, session = await one.must_take("a"), one.session
             members.kill(leader) if how == "killed" else members.pause(leader)
             answer = await two.take("a")
-            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
+            assert isinstance(answer, Denied) and answer.status is LeaseStatus.ELSEWHERE, answer
             assert "in use on node-1" in answer.reason
             assert (await two.must_take("b")).fresh, "the majority serves on"
             await one.renewals(5)
@@ -148,7 +148,7 @@ def test_a_session_that_the_store_ended_by_mistake_costs_no_lease(nodes: Nodes) 
             assert session is not None
             await Etcd(nodes.client()).lease_revoke(session.lease_id, budget_s=2)
             answer = await two.take("a")
-            assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE, answer
+            assert isinstance(answer, Denied) and answer.status is LeaseStatus.ELSEWHERE, answer
             await one.renewals(2)
             assert one.session is not None and one.session.create_revision > session.create_revision
             again = await one.must_take("a")
@@ -185,7 +185,7 @@ def test_members_that_answer_now_and_then_deny_in_time_and_never_say_free(nodes:
                 over.set()
                 await asyncio.to_thread(pulses.join)
             assert all(isinstance(answer, Denied) for answer in answers), "a slow store is no free device"
-            standings = {answer.standing for answer in answers if isinstance(answer, Denied)}
+            standings = {answer.status for answer in answers if isinstance(answer, Denied)}
             assert LeaseStatus.UNKNOWN in standings, "the pulses were felt"
             assert standings <= {LeaseStatus.UNKNOWN, LeaseStatus.ELSEWHERE}
             await one.renewals(2)

@@ -163,7 +163,7 @@ def test_a_revoked_permission_denies_with_its_remedy_and_a_granted_one_needs_no_
         for node in (one, two):
             denied = await node.take("a")
             assert isinstance(denied, Denied)
-            assert denied.standing is LeaseStatus.UNKNOWN
+            assert denied.status is LeaseStatus.UNKNOWN
             assert "etcd does not let the user 'node' use the keys below /enforcer/test%2F" in denied.reason
             assert denied.remedy.startswith("etcdctl role grant-permission ROLE readwrite --prefix /enforcer/test%2F")
         assert one.session is not None
@@ -174,7 +174,7 @@ def test_a_revoked_permission_denies_with_its_remedy_and_a_granted_one_needs_no_
         again = await one.must_take("a")
         assert (again.token, again.fresh) == (held.token, False)
         blocked = await two.take("a")
-        assert isinstance(blocked, Denied) and blocked.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(blocked, Denied) and blocked.status is LeaseStatus.ELSEWHERE
 
     play(Cluster("etcd", own.server.url, access=own.store), scenario)
 

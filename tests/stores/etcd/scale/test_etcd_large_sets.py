@@ -49,7 +49,7 @@ def test_one_lun_in_use_elsewhere_refuses_the_whole_set(etcd_cluster: Cluster) -
         one, two = await etcd_cluster.boot("node-1"), await etcd_cluster.boot("node-2")
         assert isinstance(await two.take(luns(MANY)[-1]), Granted)
         denied = await one.take(*luns(MANY))
-        assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(denied, Denied) and denied.status is LeaseStatus.ELSEWHERE
         assert len(await one.store.leases()) == 1
         await etcd_cluster.close()
 

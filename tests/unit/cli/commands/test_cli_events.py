@@ -61,7 +61,7 @@ class Telling:
                 acting={},
                 audit=log,
                 group=None,
-                news=self.news,
+                event_publisher=self.news,
                 for_peer={},
                 notice=lambda *_: None,
             )

@@ -53,7 +53,7 @@ def test_caches_that_stay_deny_again_and_again(node: Node) -> None:
         node.disks.fail(Does.DROP, SECOND, BUSY)
         for attempt in (1, 2, 3):
             denied = await node.refused(node.there[SECOND], attempt)
-            assert denied.standing is LeaseStatus.UNKNOWN and "sdb" in denied.reason
+            assert denied.status is LeaseStatus.UNKNOWN and "sdb" in denied.reason
             assert len(node.dropped) == attempt and node.state(SECOND) is GuardState.FREE
         node.disks.first.clear()
         await node.take(node.there[SECOND], 4)
@@ -66,7 +66,7 @@ def test_a_refusal_for_its_caches_is_no_permit(node: Node) -> None:
     async def scenario() -> None:
         node.disks.fail(Does.DROP, SECOND, BUSY)
         await node.refused(node.there[SECOND])
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -190,8 +190,8 @@ def test_a_table_that_has_not_changed_is_not_listed_again(node: Node, kind: int,
         for request in (1, 2):
             node.store.turns = {A.lun: (OTHER.node, request)}
             await node.take(node.there[PART], request)
-            node.leases.taking.end_permit(request)
-            await node.leases.releases.release_unused()
+            node.leases.acquirer.end_permit(request)
+            await node.leases.releaser.release_unused()
         assert node.disks.times(Does.LIST, DISK) == lists
         node.disks.partition(DISK, 4096, 64, kind=kind)
         assert "partition table on sda" in (await node.refused(node.there[PART], 3)).reason

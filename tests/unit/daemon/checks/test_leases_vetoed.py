@@ -59,7 +59,7 @@ def test_the_mark_of_a_stranger_refuses_by_name_after_one_read(node: Node) -> No
     async def story() -> None:
         still(node, SECOND, THEIRS)
         denied = await node.refused(node.there[SECOND])
-        assert (denied.standing, denied.veto, denied.remedy) == (LeaseStatus.UNKNOWN, "ext4-mmp", REMEDY)
+        assert (denied.status, denied.veto, denied.remedy) == (LeaseStatus.UNKNOWN, "ext4-mmp", REMEDY)
         assert denied.reason.startswith("sdb: its MMP block: mounted on node-2 as sda1, and nothing says")
         assert node.looked() == [SECOND] and denied.blocking == ()
 
@@ -72,7 +72,7 @@ def test_what_is_vetoed_is_released_and_asked_again(node: Node) -> None:
         await node.refused(node.there[SECOND], 1)
         await node.refused(node.there[SECOND], 2)  # before it was given back: held, and still not usable
         assert node.looked() == [SECOND, SECOND] and node.entry(SECOND).state != GuardState.LIVE
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.held() == {}
         clean(node, SECOND)
         await node.take(node.there[SECOND], 3)
@@ -97,7 +97,7 @@ def test_our_own_mark_of_an_earlier_boot_is_no_objection_unless_it_moves(node: N
         still(node, SECOND, owner)
         await node.hold(node.there[SECOND])
         assert node.looked() == [SECOND, SECOND]
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         moving(node, SECOND, owner)
         denied = await node.refused(node.there[SECOND])
         assert denied.veto == "ext4-mmp" and denied.reason.endswith("and it is still being written")
@@ -159,7 +159,7 @@ def test_a_node_that_took_it_again_has_not_released(node: Node) -> None:
         node.store.hold(B)
         await node.leases.comparison.refresh()
         assert node.leases.mark_checker._releases_on({B}) == []
-        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
+        assert (await node.refused(node.there[SECOND])).status is LeaseStatus.ELSEWHERE
         assert node.looked() == []  # the store said no already
 
     run(story())
@@ -261,12 +261,12 @@ def test_a_whole_disk_is_asked_for_all_its_parts_and_a_part_for_the_disk(node: N
     async def story() -> None:
         await node.hold(node.there[DISK])
         assert set(node.looked()) == {DISK, PART, PART2}
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         node.disks.done.clear()
         still(node, PART2, THEIRS)
         await node.hold(node.there[PART])
         assert set(node.looked()) == {DISK, PART}  # what stands on p2 says nothing of p1
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert "sda2: " in (await node.refused(node.there[DISK])).reason
 
     run(story())
@@ -331,7 +331,7 @@ def test_two_callers_of_one_disk_are_serialized_and_are_both_refused(node: Node)
         still(node, SECOND, THEIRS)
         both = await asyncio.gather(*(node.refused(node.there[SECOND], i) for i in (1, 2)))
         assert [denied.veto for denied in both] == ["ext4-mmp", "ext4-mmp"]
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and A not in node.held()
 
     run(story())

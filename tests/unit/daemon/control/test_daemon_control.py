@@ -52,7 +52,7 @@ class Served:
             acting={},
             audit=self.log,
             group=None,
-            news=self.news,
+            event_publisher=self.news,
             for_peer={},
             notice=lambda *_: None,
         )

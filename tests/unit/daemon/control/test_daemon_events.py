@@ -385,7 +385,7 @@ def test_every_field_is_described_in_the_manual(mounting: Mounting) -> None:
         subscriber = await subscribe(mounting.news)
         await mounting.mount(0xA)
         await mounting.node.hold(mounting.node.there[SECOND])
-        await mounting.node.leases.releases.release_unused()
+        await mounting.node.leases.releaser.release_unused()
         await mounting.umount(0xA)
         for event in await subscriber.next(5):
             told = {f"`{event['event']}`", *(f"`{name}`" for name in event)}

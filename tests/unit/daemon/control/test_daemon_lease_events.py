@@ -36,7 +36,7 @@ def test_a_lease_is_reported_when_it_is_taken_released_or_lost(node: Node) -> No
         subscriber = await subscribe(mounting.news)
         second = node.there[SECOND]
         await node.hold(second)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         _, taken, gone = await subscriber.next(3)
         assert words([taken, gone]) == ["lease-taken", "lease-gone"] and gone["why"] == "given back"
         assert (taken["resource"], taken["mode"], taken["token"]) == ("wwn-b", "EX", gone["token"])
@@ -129,8 +129,8 @@ def test_a_session_that_was_not_renewed_loses_all_leases_until_it_goes_on(node: 
         assert (lost["event"], lost["why"], lost["id"]) == ("lease-gone", "lost", before["id"])
         assert (again["event"], again["token"]) == ("lease-taken", before["token"])
         mounting.leases.on_session_state(live=False)
-        node.leases.taking.end_permit(1)
-        await node.leases.releases.release_unused()
+        node.leases.acquirer.end_permit(1)
+        await node.leases.releaser.release_unused()
         await subscriber.next()
         assert subscriber.told == [], "it was told as lost already"
 

@@ -113,7 +113,7 @@ async def test_a_watch_that_is_longer_than_the_deadline_goes_on_until_the_next_t
     copy.content = lambda now_s: mounted(update_s=20, beat=1 + changes * (now_s // 20))
     denied = await copy.asks(deadline_s=20)
     assert "must stay unchanged for 41 s" in denied.reason and denied.remedy.startswith("try again in 41 s")
-    await copy.node.leases.releases.release_unused()
+    await copy.node.leases.releaser.release_unused()
     assert not copy.node.store.ours()
     copy.now_s += 41
     assert isinstance(await copy.asks(deadline_s=20), Denied) is changes
@@ -133,7 +133,7 @@ async def test_the_record_of_an_older_copy_does_not_refuse_a_newer_one(copy, cou
 @story
 async def test_the_key_waives_neither_the_lease_nor_a_reservation(copy, monkeypatch):
     copy.node.store.hold(B)
-    assert (await copy.asks()).standing is LeaseStatus.ELSEWHERE
+    assert (await copy.asks()).status is LeaseStatus.ELSEWHERE
     copy.node.store.records.clear()
     reserved = Mark(reservation.LAYER, "", "iqn.other", "reserved", excusable=False)
     monkeypatch.setattr(reservation, "read_marks", lambda *_: (reserved,))

@@ -78,7 +78,7 @@ def test_the_daemons_own_loop_releases_it(host, monkeypatch):
 
     async def scenario():
         await in_use(host, bare)
-        running = asyncio.create_task(host.leases.releases.run())
+        running = asyncio.create_task(host.leases.releaser.run())
         host.delete("sda")
         async with asyncio.timeout(LONG_S):
             while host.store.ours():  # noqa: ASYNC110, no event tells
@@ -362,8 +362,8 @@ def test_the_loop_rests_after_a_try_that_took_long(host, monkeypatch):
         host.delete("sda")
         rounds = asyncio.Queue()
         monkeypatch.setattr(host.devices.classifier, "forget_closed", lambda: rounds.put_nowait(None))
-        monkeypatch.setattr(host.leases.vacancy.gone_disks, "write_off", tries := AsyncMock(return_value=False))
-        running = asyncio.create_task(host.leases.releases.run())
+        monkeypatch.setattr(host.leases.idle_check.gone_disks, "write_off", tries := AsyncMock(return_value=False))
+        running = asyncio.create_task(host.leases.releaser.run())
         for _ in range(5):
             await rounds.get()
         running.cancel()

@@ -47,7 +47,7 @@ class Watched:
             adopted=lambda: True,
             outdated=outdated_watch_of(node),
         )
-        node.leases.releases._wake.clear()
+        node.leases.releaser._wake.clear()
 
     def on(self, kind: EventKind, dev: DevNum = SECOND, **more: Any) -> None:
         event = {
@@ -63,7 +63,7 @@ class Watched:
 
     @property
     def woken(self) -> bool:
-        return self.node.leases.releases._wake.is_set()
+        return self.node.leases.releaser._wake.is_set()
 
 
 @pytest.fixture
@@ -259,10 +259,10 @@ def test_a_mount_ends_its_permit(watched: Watched) -> None:
     async def scenario() -> None:
         await watched.node.take(watched.node.there[SECOND], 5)
         await watched.node.take(watched.node.there[PART], 6)
-        watched.node.leases.releases._wake.clear()
+        watched.node.leases.releaser._wake.clear()
         watched.on(EventKind.MOUNT_DONE, error=-errno.EINVAL)
         assert watched.woken and watched.records == []
-        await watched.node.leases.releases.release_unused()
+        await watched.node.leases.releaser.release_unused()
         assert B not in watched.node.store.ours() and len(watched.node.store.ours()) == 1
 
     run(scenario())

@@ -114,7 +114,7 @@ async def test_a_use_is_permitted_whichever_answer_is_slow(site: Site, monkeypat
         assert verdict.effect is Effect.PERMIT and node.store.ours(), (number, verdict.reason)
         if not holds.held:
             break
-        node.leases.taking.end_permit(5)
+        node.leases.acquirer.end_permit(5)
         node.leases.partitions.forget(DISK)
         assert not await site.settles()
     assert number > 5
@@ -297,10 +297,10 @@ async def test_the_cluster_manager_gets_the_callers_time_and_the_permit_outlasts
     with request_clock.running(LONG_S):
         await node.take(node.there[DISK])
         node.pass_s(SLOW_S)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert set(node.store.ours()) == {A}
     node.pass_s(SLOW_S)
-    await node.leases.releases.release_unused()
+    await node.leases.releaser.release_unused()
     assert not node.store.ours()
 
 
@@ -346,7 +346,7 @@ async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site:
         if dev == SECOND and B in node.store.ours():
             permitted.set()
             await until(lambda: (THIRD, Effect.REFUSE) in site.recorded)
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
         return await label(dev, kind)
 
     node.disks.first[Does.MARKS, THIRD] = unreadable

@@ -112,7 +112,7 @@ def test_a_read_only_mount_of_a_read_only_many_claim_is_a_reader_and_leaves_the_
     assert court.judge(staged(AskFlag.READ_ONLY))[1].reader
     assert (kubelet.modes, kubelet.read_only) == ([Mode.PR], True)
     node.count(SECOND, uses=1)
-    node.leases.taking.end_permit(5)
+    node.leases.acquirer.end_permit(5)
     node.pass_s(600)
     run(kubelet.flags.clear_unused())
     assert kubelet.read_only
@@ -135,7 +135,7 @@ def test_the_flag_of_an_administrator_stays(court, node, kubelet):
     kubelet.claim("ReadOnlyMany")
     node.disks.does(Does.SETRO, SECOND)
     court.judge(staged(AskFlag.READ_ONLY))
-    node.leases.taking.end_permit(5)
+    node.leases.acquirer.end_permit(5)
     node.leases.readers.forget_unused()
     node.pass_s(600)
     run(kubelet.flags.clear_unused())

@@ -109,7 +109,7 @@ def test_a_device_that_is_read_only_by_itself_is_refused_as_by_the_kernel_and_ke
     node.disks.does(Does.SETRO, SECOND)
     verdict = verdict_of(snapshot)
     assert refuses(verdict, errno.EROFS) and "norecovery" in verdict.remedy
-    run(node.leases.releases.release_unused())
+    run(node.leases.releaser.release_unused())
     assert (snapshot.replays, snapshot.read_only, snapshot.mode) == ([], True, None)
 
 
@@ -151,7 +151,7 @@ def test_a_journal_that_cannot_be_read_gets_no_permit(node, snapshot):
     verdict = verdict_of(snapshot)
     assert refuses(verdict) and "its journal cannot be read" in verdict.reason
     node.store.hold(B, OTHER)
-    run(node.leases.releases.release_unused())
+    run(node.leases.releaser.release_unused())
     assert "in use on node-2" in verdict_of(snapshot).reason
 
 

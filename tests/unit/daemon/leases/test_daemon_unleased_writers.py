@@ -41,7 +41,7 @@ class Watched(Round):
 
     async def leased_later(self):
         self.node.pass_s(20)
-        await self.node.leases.releases.release_unused()
+        await self.node.leases.releaser.release_unused()
         return set(self.node.store.ours())
 
 

@@ -25,7 +25,7 @@ def test_a_leaked_count_is_written_off(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert (
             node.store.ours() == {} and node.disks.times(Does.COUNT, SECOND) == 2
         )  # before CLOSING, and once more after
@@ -34,7 +34,7 @@ def test_a_leaked_count_is_written_off(node: Node) -> None:
         node.count(SECOND, inflight=1)  # somebody is on the way
         node.opening(SECOND)
         node.pass_s(10)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -45,10 +45,10 @@ def test_a_count_is_not_written_off_while_somebody_opens(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.opening(PART, SECOND)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE and node.disks.times(Does.COUNT, SECOND) == 0
         node.opening(PART)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -59,13 +59,13 @@ def test_a_count_is_not_written_off_while_somebody_uses_it(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.openers[SECOND] = 1  # an export without a holder: in no mount table and no exclusive open
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.disks.times(Does.COUNT, SECOND) == 1 and node.store.ours() and node.state(SECOND) is GuardState.LIVE
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.disks.times(Does.COUNT, SECOND) == 1  # not at every wake
         node.pass_s(4)
         node.openers.clear()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -77,7 +77,7 @@ def test_a_count_that_moves_during_the_scan_is_alive(node: Node, then: dict[str,
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.disks.first[Does.COUNT, SECOND] = lambda: node.count(SECOND, **then)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -88,12 +88,12 @@ def test_a_count_that_goes_down_during_the_scan_is_not_written_off(node: Node) -
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.disks.first[Does.COUNT, SECOND] = lambda: node.count(SECOND)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)  # another open, and this one is real
         node.opening(SECOND)
         node.pass_s(10)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -105,12 +105,12 @@ def test_uses_that_nobody_counted_are_scanned_for(node: Node) -> None:
         node.devices.classifier.record_use(SECOND, Usage(mounted_at=["/srv"]))
         assert await node.leases.acquire_for_existing_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         for _ in range(3):
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
             node.pass_s(2)
         assert node.state(SECOND) is GuardState.LIVE and node.scans == 1  # every five seconds
         node.used.clear()
         node.pass_s(2)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.scans == 2
 
     run(scenario())
@@ -123,7 +123,7 @@ def test_an_uncounted_use_with_a_leaked_count_ends_too(node: Node) -> None:
         assert await node.leases.acquire_for_existing_use(in_use, budget_s=LONG_S) is None
         for _ in range(20):
             node.pass_s(1)
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -138,18 +138,18 @@ def test_what_is_in_use_keeps_a_lease_that_was_refused_after_the_grant(node: Nod
         in_use = replace(node.there[SECOND], in_use="mounted at /srv")
         for _ in range(3):
             assert await node.leases.acquire_for_existing_use(in_use, budget_s=LONG_S) is not None
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
             assert node.store.ours() and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
 
 
 async def _kept_until_it_is_over(node: Node) -> None:
-    await node.leases.releases.release_unused()
+    await node.leases.releaser.release_unused()
     assert node.store.ours()
     node.used.clear()
     node.pass_s(6)
-    await node.leases.releases.release_unused()
+    await node.leases.releaser.release_unused()
     assert node.store.ours() == {}
 
 
@@ -165,7 +165,7 @@ def test_an_uncounted_writer_keeps_a_lease_that_was_refused_or_is_just_taken_up(
             await node.leases.acquire_for_existing_use(node.devices.known[SECOND].device, budget_s=LONG_S) is not None
         )
         node.disks.first.clear()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours()
         if restarts:
             node.build()  # the next daemon
@@ -203,7 +203,7 @@ def test_one_scan_of_the_machine_serves_all_leases_that_go_at_once(node: Node) -
             node.count(device.dev, uses=0)
         before = node.scans
         await asyncio.gather(
-            *(node.leases.releases._release_in_background(r) for device in held for r in device.resources)
+            *(node.leases.releaser._release_in_background(r) for device in held for r in device.resources)
         )
         assert node.store.ours() == {} and node.scans == before + 1
 
@@ -218,7 +218,7 @@ def test_a_caller_waiting_while_old_leases_are_taken_up_uses_nothing_yet(node: N
         node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=uses, unpermitted=1)
         await node.leases.adopt_with_facts()
-        assert node.leases._held[B].stale is stale
+        assert node.leases._held[B].unusable is stale
 
     run(scenario())
 
@@ -234,7 +234,7 @@ def test_a_grant_whose_ask_was_cancelled_is_not_released_while_something_claims_
         assert node.store.ours()
         node.disks.fail(Does.CLAIM, SECOND, errno.EBUSY)
         node.pass_s(60)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours()
 
     run(scenario())
@@ -257,7 +257,7 @@ def test_what_is_granted_while_old_leases_are_taken_up_is_not_called_fresh(
         monkeypatch.setattr(node.leases._ledger.reservations, "join", lambda *_, **__: asyncio.sleep(60))
         node.count(SECOND, inflight=1)
         await node.leases.adopt_with_facts()
-        assert node.store.ours() and node.leases._held[B].stale
+        assert node.store.ours() and node.leases._held[B].unusable
         asked[0].cancel()
 
     run(scenario())

@@ -36,7 +36,7 @@ async def unused(node: Node, count: int) -> list[Device]:
 @asynccontextmanager
 async def giving_back(node: Node) -> AsyncIterator[None]:
     pass_s(0)
-    loop = asyncio.create_task(node.leases.releases.run())
+    loop = asyncio.create_task(node.leases.releaser.run())
     try:
         yield
     finally:
@@ -98,7 +98,7 @@ def test_dead_luns_do_not_keep_the_places(node: Node, monkeypatch) -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(16))  # the daemon's has no limit
         *dead, sound = await unused(node, 2 * MAX_CONCURRENT + 1)
         answers = [node.disks.hang(Does.CLAIM, device.dev) for device in dead]
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         try:
             await until(lambda: node.probed)
             await seconds(15, 0.1)
@@ -117,7 +117,7 @@ def test_a_lease_that_another_node_waits_for_goes_before_the_others(node: Node) 
     async def scenario() -> None:
         *_, last = await unused(node, 3 * MAX_CONCURRENT)
         store = SlowStore(node)
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         await until(lambda: store.begun == MAX_CONCURRENT)
         node.store.hold(ResourceId(WISHES, ("x",)), mode=Mode.CW, facts={"awaited": str(last.resources[0])})
         await node.leases.comparison.refresh()
@@ -135,7 +135,7 @@ def test_a_lease_that_gets_a_hand_over_while_it_waits_goes_before_the_others(nod
     async def scenario() -> None:
         *_, last = await unused(node, 3 * MAX_CONCURRENT)
         store = SlowStore(node)
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         await until(lambda: store.begun == MAX_CONCURRENT)
         node.leases._held.tighten(Claim(last.resources[0], handover=Handover("node-2", "boot-2", "qemu:1")))
         store.answer(1)
@@ -173,7 +173,7 @@ def test_one_release_runs_at_a_time_while_a_caller_asks(node: Node) -> None:
         answers = node.disks.hang(Does.DROP, SECOND)
         asking = asyncio.create_task(node.take(node.there[SECOND]))
         await until(lambda: node.disks.times(Does.DROP, SECOND))
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         await until(lambda: store.begun)
         closing = [hold for _, hold in node.held().values() if hold != node.held()[B][1]]
         answers.set()
@@ -191,7 +191,7 @@ def test_the_pauses_after_failures_grow_and_the_lease_goes_in_the_end(node: Node
         async with giving_back(node):
             for _ in range(30):
                 await seconds(1)
-                await until(lambda: not node.leases.releases._release_tasks)
+                await until(lambda: not node.leases.releaser._release_tasks)
             assert 4 <= node.store.calls.count("release") <= 9
             node.store.out_of_reach = False
             await seconds(10)

@@ -32,12 +32,12 @@ def test_a_map_in_use_that_loses_its_paths_keeps_the_lease(node: Node, problem: 
         multipath(node)
         await node.take(node.there[MAP])
         node.count(MAP, uses=1)
-        node.leases.taking.end_permit(1)
+        node.leases.acquirer.end_permit(1)
         for gone in (SECOND, PATH2):
             del node.there[gone]
             node.devices.classifier.forget(gone)
         node.add(disk(MAP, "dm-9", size_bytes=1 << 20, problem=problem))
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(MAP) is not GuardState.UNGUARDED
 
     run(scenario())
@@ -54,11 +54,11 @@ def test_a_map_that_was_in_use_before_keeps_the_lease_without_its_paths(node: No
             node.devices.classifier.forget(gone)
         node.add(disk(MAP, "dm-9", size_bytes=1 << 20))
         node.pass_s(6)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.devices.known[MAP].device.resources == (B,)
         node.used.clear()
         node.pass_s(6)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -71,11 +71,11 @@ def test_what_was_mounted_on_a_map_before_enforcement_is_released(node: Node) ->
         node.used = {SECOND: HELD, PATH2: HELD, MAP: Usage(mounted_at=["/srv"])}
         in_use = replace(node.there[MAP], in_use="mounted at /srv")
         assert await node.leases.acquire_for_existing_use(in_use, budget_s=LONG_S) is None
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours()
         del node.used[MAP]
         node.pass_s(6)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -94,10 +94,10 @@ def test_a_map_that_lost_its_paths_before_a_restart_keeps_what_was_held(node: No
         node.count(MAP, uses=1)
         node.build()
         await node.leases.adopt_with_facts()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours()
         node.count(MAP, uses=0)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -128,12 +128,12 @@ def test_a_use_above_a_map_of_an_unknown_lun_keeps_only_what_was_held_before(nod
         restarted_without_paths(node)
         await node.leases.adopt_with_facts()
         await node.hold(node.there[DISK])
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert list(node.store.ours()) == [B1]
         ((lease, kept),) = node.leases.kept.local()
         assert (lease.resource, kept.cause) == (B1, KeptCause.UNKNOWN_LUN) and "dm-10" in kept.why
         node.count(PIECE, uses=0)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert not node.store.ours() and not node.leases.kept.local()
 
     run(scenario())
@@ -147,11 +147,11 @@ def test_a_path_that_is_down_keeps_the_lease_only_for_its_dirty_pages(node, dirt
         node.disks.fail(Does.DROP, PATH2, errno.ENXIO)
         if dirty:
             node.tables.unwritten.put(PATH2.to_kernel(), EmptyValue())
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert [kept.cause for _, kept in node.leases.kept.local()] == [KeptCause.UNWRITTEN] * dirty
         assert bool(node.store.ours()) is dirty
         node.disks.first.clear()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert not node.store.ours() and node.tables.unwritten.get(PATH2.to_kernel()) is None
 
     run(scenario())
@@ -161,7 +161,7 @@ def test_a_release_that_the_store_does_not_answer_is_shown_as_the_reason(node):
     async def scenario():
         await node.hold(node.there[DISK])
         node.store.out_of_reach = True
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert [kept.cause for _, kept in node.leases.kept.local()] == [KeptCause.STORE]
 
     run(scenario())
@@ -250,11 +250,11 @@ def test_a_lease_under_which_a_map_of_an_unknown_lun_takes_paths_stays_while_tha
         await node.leases.adopt_with_facts()
         granted = await node.take(node.add(disk(PATH2, "sdc", B)))
         node.leases.keep_for_lost(granted.leases)
-        node.leases.taking.end_permit(1)
-        await node.leases.releases.release_unused()
+        node.leases.acquirer.end_permit(1)
+        await node.leases.releaser.release_unused()
         assert list(node.store.ours()) == [B]
         node.count(PIECE, uses=0)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert not node.store.ours()
 
     run(scenario())

@@ -22,10 +22,10 @@ def test_a_release_without_an_answer_stays_closing(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.CLOSING
         node.store.hold(B)  # another node's by now
-        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
+        assert (await node.refused(node.there[SECOND])).status is LeaseStatus.ELSEWHERE
         assert node.store.calls == ["acquire", "release", "acquire"]
         assert node.state(SECOND) in (GuardState.CLOSING, GuardState.ELSEWHERE)
 
@@ -36,8 +36,8 @@ def test_a_release_without_an_answer_is_tried_again(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.releases.release_unused()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.held() == {} and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
@@ -58,7 +58,7 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
         monkeypatch.setattr(node.leases._ledger.reservations, "leave", give_up)
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         token = (await node.hold(node.there[SECOND])).token
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {B: token} and node.state(SECOND) is GuardState.CLOSING
         for _ in range(2):
             assert await node.refused(node.there[SECOND]) is denied
@@ -93,7 +93,7 @@ def test_a_release_that_is_cut_short_stays_closing(node: Node) -> None:
                 await asyncio.sleep(60)
 
         node.store.during = hang
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         await arrived.wait()
         releasing.cancel()
         await asyncio.gather(releasing, return_exceptions=True)
@@ -112,12 +112,12 @@ def test_an_uncertain_lease_does_not_return_to_live_once_its_release_was_sent(no
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         node.store.hold(B)
         node.disks.fail(Does.CLAIM, SECOND, answer)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.state(SECOND) is not GuardState.LIVE
-        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.ELSEWHERE
+        assert (await node.refused(node.there[SECOND])).status is LeaseStatus.ELSEWHERE
 
     run(scenario())
 
@@ -142,7 +142,7 @@ def test_a_lease_that_the_store_does_not_know_does_not_come_alive(node: Node) ->
         await node.leases.comparison.refresh()
         node.store.hold(B)
         node.disks.fail(Does.CLAIM, SECOND, errno.EBUSY)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.state(SECOND) is not GuardState.LIVE
 
     run(scenario())
@@ -151,11 +151,11 @@ def test_a_lease_that_the_store_does_not_know_does_not_come_alive(node: Node) ->
 def test_a_late_grant_is_picked_up_and_released(node: Node) -> None:
     async def scenario() -> None:
         node.store.loses["acquire"] = 1
-        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.UNKNOWN
+        assert (await node.refused(node.there[SECOND])).status is LeaseStatus.UNKNOWN
         assert node.held() == {} and node.store.ours()
         await node.leases.comparison.refresh()
         assert set(node.held()) == {B}
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())
@@ -220,12 +220,12 @@ def test_a_store_that_gives_a_lower_token_than_before_is_not_trusted(node: Node)
 
     async def scenario() -> None:
         first = await node.hold(node.there[SECOND])
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         node.store.token = 50
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is LeaseStatus.UNKNOWN and "a higher one" in denied.reason and first.token > 51
+        assert denied.status is LeaseStatus.UNKNOWN and "a higher one" in denied.reason and first.token > 51
         assert node.store.ours() and node.state(SECOND) is not GuardState.LIVE
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.FREE
 
     run(scenario())

@@ -187,11 +187,11 @@ def test_a_lease_shows_what_is_closing(node: Node) -> None:
     async def scenario() -> None:
         def tell(held: Mapping[ResourceId, OwnLease], changed: Collection[ResourceId]) -> None:
             assert set(changed) <= {B}
-            told.append((set(held), {r for r, each in held.items() if each.hold is GuardLeaseState.CLOSING}))
+            told.append((set(held), {r for r, each in held.items() if each.guard_state is GuardLeaseState.CLOSING}))
 
         node.leases._ledger.listener = tell
         await node.hold(node.there[SECOND])
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
 
     run(scenario())
     assert told[0] == ({B}, set()) and ({B}, {B}) in told and told[-1] == (set(), set())

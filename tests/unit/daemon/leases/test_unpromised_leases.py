@@ -41,9 +41,9 @@ def test_the_round_that_finds_it_publishes_all_else(full: Node) -> None:
 
 def test_another_lease_is_released_beside_it_and_then_itself(full: Node) -> None:
     run(full.leases.comparison.refresh())
-    run(full.leases.releases.try_release(A1))
+    run(full.leases.releaser.try_release(A1))
     assert full.store.ours().keys() == {B} and full.state(PART) is GuardState.FREE
-    run(full.leases.releases.release_unused())
+    run(full.leases.releaser.release_unused())
     assert full.store.ours() == {}
 
 
@@ -76,5 +76,5 @@ def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_cou
     run(full.leases.adopt_with_facts())
     for _ in range(2):
         assert has_guarded_use(full.tables, cut=lambda: frozenset(full.there) - {SECOND})
-        run(full.leases.releases.release_unused())
+        run(full.leases.releaser.release_unused())
         assert B in full.store.ours() and full.state(SECOND) is GuardState.FREE

@@ -24,7 +24,7 @@ def release(node, name, uuid=LVM, *, openers=0, dirty=False):
         if dirty:
             node.tables.unwritten.put(MAP.to_kernel(), EmptyValue())
         node.dropped.clear()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
 
     run(scenario())
     return MAP in dict(node.probed), MAP in dict(node.dropped)

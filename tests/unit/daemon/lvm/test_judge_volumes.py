@@ -189,13 +189,13 @@ def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
         assert node.leases.is_covered(node.there[X])
         node.count(SECOND, uses=0)
         node.close(SECOND, os.getpid())  # so its lease stays for a while
-        giving_back = asyncio.create_task(node.leases.releases.run())
+        giving_back = asyncio.create_task(node.leases.releaser.run())
         await turn(20)
         await vg.use(X)
         giving_back.cancel()
         assert node.store.ours().keys() == {B, resource("x")}
         node.pass_s(60)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours().keys() == {resource("x")}
 
     run(scenario())

@@ -44,7 +44,7 @@ class Start(Shared):
     async def change(self):
         """A command opens the disk, and ends."""
         verdict = await self.open(SECOND)
-        self.node.leases.taking.end_permit(entry().number)
+        self.node.leases.acquirer.end_permit(entry().number)
         await self.settle()
         return verdict
 
@@ -54,7 +54,7 @@ class Start(Shared):
 
     async def settle(self):
         await turn()
-        await self.node.leases.releases.release_unused()
+        await self.node.leases.releaser.release_unused()
 
     def covers_the_volume(self):
         return self.node.leases.is_covered(self.node.there[X])

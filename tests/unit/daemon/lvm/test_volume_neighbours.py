@@ -50,7 +50,7 @@ def test_a_lost_release_yields_to_the_grant_of_a_neighbour(node: Node) -> None:
         await node.hold(x)
         node.store.during = one_at_a_time
         pass_s(0)
-        giving_back = asyncio.create_task(node.leases.releases.run())
+        giving_back = asyncio.create_task(node.leases.releaser.run())
         await until(turn.locked)
         asking = asyncio.create_task(node.take(y))
         await until(lambda: node.store.calls.count("acquire") == 2)

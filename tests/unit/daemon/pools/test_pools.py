@@ -89,7 +89,7 @@ async def test_an_array_keeps_its_lease_while_it_runs_and_releases_it_last(s):
     s.label(BOOKS, DISK, SECOND)
     await s.asks(DISK)
     await s.watch.scan()
-    await s.node.leases.releases.release_unused()
+    await s.node.leases.releaser.release_unused()
     assert set(s.store.ours()) == {A, BOOKS.resource}, "mdadm is still at work"
     await s.asks(SECOND)
     s.runs(DISK)
@@ -195,7 +195,7 @@ async def test_an_imported_pool_keeps_its_closed_disks_also_over_a_restart(s):
     s.node.build()
     s.start()
     await s.node.leases.adopt_with_facts()
-    await s.node.leases.releases.release_unused()
+    await s.node.leases.releaser.release_unused()
     assert await s.settles() == {A, B, TANK.resource}
     s.imported = {b"tank": replace(MIRROR, disks=(b"/dev/a",))}
     s.node.pass_s(6)

@@ -242,7 +242,7 @@ def kernel_has_btrfs(s, *devices, missing=0):
 
 async def mounts(s):
     verdict = (await s.court.judging(mount(SECOND, fstype=b"btrfs")))[1]
-    s.node.leases.taking.end_permit(5)
+    s.node.leases.acquirer.end_permit(5)
     return verdict
 
 

@@ -74,11 +74,11 @@ def test_what_was_in_use_before_is_kept_until_a_scan_finds_nobody(turn: Round) -
         turn.node.used[SECOND] = MOUNTED
         await turn.go()
         turn.node.pass_s(20)
-        await turn.node.leases.releases.release_unused()
+        await turn.node.leases.releaser.release_unused()
         assert turn.node.store.ours() and turn.node.state(SECOND) is GuardState.LIVE
         turn.node.used.clear()
         turn.node.pass_s(20)
-        await turn.node.leases.releases.release_unused()
+        await turn.node.leases.releaser.release_unused()
         assert turn.node.store.ours() == {}
         await turn.go(3)
         assert turn.node.store.ours() == {} and len(turn.notices) == 1
@@ -97,14 +97,14 @@ def test_the_lease_of_a_disk_that_was_pulled_out_is_released_after_its_last_use(
         del node.there[SECOND]
         node.devices.classifier.forget(SECOND)
         await turn.go()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert B in node.store.ours()
         node.count(SECOND)
         node.used.clear()
         node.leases.on_use_ended(SECOND)
         node.pass_s(20)
         await turn.go()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert not node.store.ours() and SECOND not in node.devices.known
 
     run(scenario())
@@ -115,7 +115,7 @@ def test_an_adopted_lease_is_kept_for_a_use_that_nobody_counted(turn: Round) -> 
         turn.node.store.hold(B, ME)
         turn.node.used[SECOND] = MOUNTED
         await turn.go(2)
-        await turn.node.leases.releases.release_unused()
+        await turn.node.leases.releaser.release_unused()
         assert turn.node.store.ours() and "acquire" not in turn.node.store.calls
 
     run(scenario())

@@ -122,11 +122,11 @@ def test_a_disk_that_hangs_keeps_its_lease_and_one_thread(node: Node, what: Does
         answers = node.disks.hang(what, SECOND)
         try:
             for _ in range(3):
-                await in_vain(node.leases.releases.release_unused(), lambda: node.disks.times(what, SECOND))
+                await in_vain(node.leases.releaser.release_unused(), lambda: node.disks.times(what, SECOND))
                 assert node.store.ours()
             assert node.disks.times(what, SECOND) == 1
             answers.set()
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
             assert node.store.ours() == {}
         finally:
             answers.set()

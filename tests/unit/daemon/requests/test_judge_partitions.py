@@ -102,13 +102,13 @@ def test_the_whole_lease_stays_while_a_part_in_use_lies_elsewhere(
         node.count(PART, uses=1)
         await node.take(node.there[DISK], 2)
         lies(*place)
-        node.leases.taking.end_permit(1)
-        node.leases.taking.end_permit(2)
-        await node.leases.releases.release_unused()
+        node.leases.acquirer.end_permit(1)
+        node.leases.acquirer.end_permit(2)
+        await node.leases.releaser.release_unused()
         assert set(node.store.ours()) == ({A, A1} if stays else {A1})
         lies(*TABLE_HAS)  # partx --update
         node.pass_s(6)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert set(node.store.ours()) == {A1}
 
     run(scenario())

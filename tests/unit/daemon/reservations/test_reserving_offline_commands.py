@@ -51,7 +51,7 @@ def leftovers(node, name=""):
 def verb(node):
     leases = SimpleNamespace(
         held=lambda: [(lease, None) for lease in node.leases.values()],
-        releases=SimpleNamespace(try_release=lambda r: node.reservations.clean_up(r.lun, nullcontext(), node.leases)),
+        releaser=SimpleNamespace(try_release=lambda r: node.reservations.clean_up(r.lun, nullcontext(), node.leases)),
     )
     return LeftoverKeysVerb(node.reservations, leases, node.luns.keys)
 
@@ -171,7 +171,7 @@ async def test_a_foreign_key_is_named_as_the_reason(world):
     assert not await one.mount()
     one.uses.clear()
     world.array.keys["fence_scsi"] = 0xABC0001
-    assert "another program" in leftovers(one).remove_keys(only_look=True)[0].why
+    assert "another program" in leftovers(one).remove_keys(dry_run=True)[0].why
 
 
 @story

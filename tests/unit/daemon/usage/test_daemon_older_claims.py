@@ -18,11 +18,11 @@ def test_an_older_export_keeps_the_lease_after_a_counted_file_is_closed(node: No
         await Round(node, tmp_path / "seen").go(3)
         node.count(SECOND)
         node.pass_s(10)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert B in node.store.ours()
         node.used.clear()
         node.pass_s(10)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())

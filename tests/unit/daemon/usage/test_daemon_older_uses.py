@@ -25,7 +25,7 @@ def turn(node, tmp_path):
 
 async def leased_later(turn):
     turn.node.pass_s(20)
-    await turn.node.leases.releases.release_unused()
+    await turn.node.leases.releaser.release_unused()
     return set(turn.node.store.ours())
 
 

@@ -35,7 +35,7 @@ def read(court: Court, fstype: bytes = b"ext4") -> Verdict:
     _, verdict = court.judge(mount(flags=AskFlag.READ_ONLY, fstype=fstype))
     if verdict.effect is Effect.PERMIT:
         court.node.count(SECOND, uses=1)
-        court.node.leases.taking.end_permit(5)
+        court.node.leases.acquirer.end_permit(5)
     return verdict
 
 

@@ -79,7 +79,7 @@ class Replica:
     def read(self, dev=SECOND):
         assert self.court.judge(mount(dev, flags=AskFlag.READ_ONLY))[1].reader
         self.node.count(dev, uses=1)
-        self.node.leases.taking.end_permit(5)
+        self.node.leases.acquirer.end_permit(5)
 
     def umount(self, dev=SECOND):
         self.node.count(dev, uses=0)

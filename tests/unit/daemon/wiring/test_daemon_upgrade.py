@@ -120,18 +120,18 @@ def test_a_filesystem_that_is_mounted_during_the_upgrade_is_covered_at_every_mom
             gaps.extend([call] if not {OLD_SDA, NEW_SDA} & node.store.ours().keys() else [])
             if call == "acquire":  # meanwhile leases without a use are given back, as always
                 node.pass_s(20)
-                await asyncio.wait({asyncio.create_task(node.leases.releases.release_unused())}, timeout=0.3)
+                await asyncio.wait({asyncio.create_task(node.leases.releaser.release_unused())}, timeout=0.3)
 
         node.store.during = look
         await turn.go()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         await turn.go()
         assert NEW_SDA in node.store.ours() and node.state(SDA) is GuardState.LIVE
         assert OLD_SDA in node.store.ours() or other is not OLD
         node.store.seen = (new(NEW_SDA.lun),)
         await turn.go(2)
         node.pass_s(20)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours().keys() == {NEW_SDA} and node.state(SDA) is GuardState.LIVE
         assert gaps == [] and turn.conflicts.warnings == []
 

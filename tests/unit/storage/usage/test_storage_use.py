@@ -292,7 +292,7 @@ def test_the_partition_digest_follows_the_table_and_nothing_else() -> None:
 
 
 def test_cache_calls_on_a_device_that_is_not_there_raise_only_oserror() -> None:
-    for call in (caches.drop_caches, caches.reread_partitions, caches.read_table_digest):
+    for call in (caches.flush_and_drop, caches.reread_partitions, caches.read_table_digest):
         with pytest.raises(OSError):
             call(DiskAccess(), ABSENT)
 

@@ -177,7 +177,7 @@ def test_what_a_peer_says_to_people_is_escaped_and_short(tmp_path: Path) -> None
 
     async def scenario(node: Node, script: Script) -> None:
         answer = await node.take("a")
-        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.UNKNOWN
+        assert isinstance(answer, Denied) and answer.status is LeaseStatus.UNKNOWN
         assert "cannot tell: no quorum\\x1b[31m\\x0a" in answer.reason
         assert answer.reason.isprintable() and len(answer.reason) < 500
         assert answer.remedy == "call\\u202e me"
@@ -190,7 +190,7 @@ def test_the_blocker_is_named_with_what_to_type(tmp_path: Path) -> None:
 
     async def scenario(node: Node, script: Script) -> None:
         answer = await node.take("a")
-        assert isinstance(answer, Denied) and answer.standing is LeaseStatus.ELSEWHERE
+        assert isinstance(answer, Denied) and answer.status is LeaseStatus.ELSEWHERE
         assert answer.remedy == "enforcer fence confirm node-2 --boot-id boot-of-node-2"
 
     play(tmp_path, to_authorise({"answer": "blocked", "leases": [stranded]}), scenario)

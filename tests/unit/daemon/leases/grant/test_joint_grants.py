@@ -105,7 +105,7 @@ async def test_a_volume_with_a_foreign_mark_is_refused_alone_and_its_lease_goes(
     answers = await group.burst(*SIX)
     assert refused(answers) == {odd}
     assert answers[odd].source is Source.VETO and "stranger" in answers[odd].reason
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert group.leased() == {*SIX} - {odd}
 
 
@@ -123,7 +123,7 @@ async def test_a_volume_with_an_old_map_is_refused_alone_and_its_lease_goes(grou
     answers = await verdicts(tasks)
     assert refused(answers) == {odd}
     assert answers[odd].source is Source.VETO and f"lv{odd}" in answers[odd].reason
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert group.leased() == {*SIX} - {odd}
 
 
@@ -180,7 +180,7 @@ async def test_a_caller_that_goes_during_the_grant_leaves_no_lease_for_good(grou
         group.node.count(map_of(number), uses=1)
     group.pass_s(120)
     await group.node.leases.comparison.refresh()
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert group.leased() == {*SIX} - {odd}
 
 
@@ -223,7 +223,7 @@ async def test_the_second_begins_with_the_question_and_not_with_the_grant(group)
 @story
 async def test_the_answers_end_with_the_lease_of_the_volume_that_has_asked(group, second):
     await group.use(0)
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert not group.leased()
     assert await asks_the_lun(group, group.use(second)) == BOTH
 

@@ -35,7 +35,9 @@ def used_elsewhere(group, *some):
     peers = PeerUses(store, ME, node.devices.other_nodes)
     peers.update(store.seen, boot_ns())
     cluster = RememberedCluster(store, ME, lambda: None)
-    node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreHealth(adopted=True), ignore_async)
+    node.leases.acquirer._checks = GrantChecks(
+        peers, cluster, node.leases.uses, StoreHealth(adopted=True), ignore_async
+    )
 
 
 @story

@@ -57,7 +57,7 @@ def test_what_was_released_since_the_store_listed_it_is_not_taken_up(node: Node,
         if call == "adopt done":
             node.store.during = None
             await node.hold(node.there[SECOND])
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
             assert B not in node.store.ours()
             if taken_again:
                 await node.take(node.there[SECOND])
@@ -84,7 +84,7 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
         later = node.there.pop(SECOND)
         node.devices.scanner.scan_all_blocking()
         await node.leases.adopt_with_facts()
-        running = asyncio.create_task(node.leases.releases.run())
+        running = asyncio.create_task(node.leases.releaser.run())
         await asyncio.sleep(0.1)
         assert storage.keys
         node.add(later)

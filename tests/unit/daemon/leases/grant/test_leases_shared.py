@@ -37,7 +37,7 @@ async def mounted(node: Node) -> Granted:
     granted = await ask(node, SHARED)
     assert isinstance(granted, Granted), granted
     node.count(SECOND, uses=1)
-    node.leases.taking.end_permit(1)
+    node.leases.acquirer.end_permit(1)
     return granted
 
 
@@ -67,7 +67,7 @@ def test_two_nodes_have_it_shared_and_the_table_says_so(node: Node) -> None:
 def test_shared_and_exclusive_exclude_each_other_by_name(node: Node, theirs: Mode, want: LeaseTerms) -> None:
     node.store.hold(B, mode=theirs)
     denied = run(ask(node, want))
-    assert isinstance(denied, Denied) and denied.standing is LeaseStatus.ELSEWHERE and "node-2" in denied.reason
+    assert isinstance(denied, Denied) and denied.status is LeaseStatus.ELSEWHERE and "node-2" in denied.reason
 
 
 def test_what_is_shared_and_used_here_is_not_taken_exclusively(node: Node) -> None:
@@ -123,7 +123,7 @@ async def used_alone_it_is_fresh(node: Node) -> None:
     """After what came late: the table says shared still, and the next exclusive use drops what is cached."""
     assert modes(node) == {Mode.CW} and GuardFlag.CLUSTER in flags(node)
     node.count(SECOND, uses=0)
-    node.leases.taking.end_permit(3)
+    node.leases.acquirer.end_permit(3)
     node.dropped.clear()
     assert isinstance(await ask(node, EXCLUSIVE, 4), Granted)
     assert modes(node) == {Mode.EX} and GuardFlag.CLUSTER not in flags(node)

@@ -38,7 +38,7 @@ def test_all_or_nothing(node: Node) -> None:
         node.add(BOTH)
         node.store.hold(B)
         denied = await node.refused(BOTH)
-        assert denied.standing is LeaseStatus.ELSEWHERE and denied.blocking[0].lease.holder == OTHER
+        assert denied.status is LeaseStatus.ELSEWHERE and denied.blocking[0].lease.holder == OTHER
         assert node.held() == {} and node.store.ours() == {}
         assert node.state(PART) is GuardState.FREE and node.state(BOTH.dev) is GuardState.ELSEWHERE
         assert node.state(SECOND) is GuardState.ELSEWHERE  # what the refusal told is in the table at once
@@ -85,7 +85,7 @@ def test_tokens_follow_the_grant(node: Node) -> None:
         second = await node.hold(BOTH)  # the kept one is written anew under the token of the set
         assert second.token > first.token and node.held()[B] == (second.token, "live")
         assert node.entry(SECOND).token == second.token
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())
@@ -95,7 +95,7 @@ def test_a_store_that_is_silent_denies(node: Node) -> None:
     async def scenario() -> None:
         node.store.out_of_reach = True
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is LeaseStatus.UNKNOWN and node.state(SECOND) is GuardState.FREE
+        assert denied.status is LeaseStatus.UNKNOWN and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
 
@@ -105,9 +105,9 @@ def test_without_a_live_session_nothing_is_permitted(node: Node, ago_s: int) -> 
     async def scenario() -> None:
         node.session_until_ns = node.now() - ago_s * 10**9
         denied = await node.refused(node.there[SECOND])
-        assert denied.standing is LeaseStatus.UNKNOWN and "keeper" in denied.reason
+        assert denied.status is LeaseStatus.UNKNOWN and "keeper" in denied.reason
         assert node.state(SECOND) is GuardState.FREE
-        await node.leases.releases.release_unused()  # it was granted, and nobody uses it
+        await node.leases.releaser.release_unused()  # it was granted, and nobody uses it
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())
@@ -118,7 +118,7 @@ def test_what_is_held_is_not_permitted_without_a_session(node: Node) -> None:
         node.session_until_ns = node.now() + 10**12
         await node.hold(node.there[SECOND])
         node.session_until_ns = 0
-        assert (await node.refused(node.there[SECOND])).standing is LeaseStatus.UNKNOWN
+        assert (await node.refused(node.there[SECOND])).status is LeaseStatus.UNKNOWN
         assert node.store.calls == ["acquire"] * 2
 
     run(scenario())

@@ -35,7 +35,9 @@ def test_only_an_agent_waits_for_the_end_of_the_session(court, is_for_agent) -> 
     peers = PeerUses(store, ME, node.devices.other_nodes)
     peers.update(store.seen, boot_ns())
     cluster = RememberedCluster(store, ME, lambda: None)
-    node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreHealth(adopted=True), ignore_async)
+    node.leases.acquirer._checks = GrantChecks(
+        peers, cluster, node.leases.uses, StoreHealth(adopted=True), ignore_async
+    )
     court.view = View()
     court.view.opinions = [
         Opinion(OpinionKind.VOUCHES, "fs is starting here by the cluster", is_for_agent=is_for_agent)

@@ -49,7 +49,7 @@ async def test_the_releases_of_many_volumes_need_few_calls_of_the_store(court, m
             await turn()
 
     group.store.during = answer_when_all_are_ready
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert len(group.store.released) <= 3, "the first begins alone, and so may the first call of all others"
     assert not group.leased() and not group.node.held()
     assert {group.node.state(map_of(number)) for number in range(30)} == {GuardState.FREE}
@@ -61,7 +61,7 @@ async def test_a_slow_volume_holds_up_no_other_release_and_no_grant(court, monke
     group = await unused(court, monkeypatch, 6)
     answers = group.disks.hang(Does.CLAIM, map_of(odd))
     try:
-        releasing = asyncio.create_task(group.node.leases.releases.release_unused())
+        releasing = asyncio.create_task(group.node.leases.releaser.release_unused())
         await until(lambda: group.node.held().keys() == {resource(odd)})
         assert (await group.open(5)).token
         assert group.leased() == {odd, 5} and not releasing.done()
@@ -79,11 +79,11 @@ async def test_a_volume_that_cannot_go_stays_alone_and_goes_later(court, monkeyp
         group.node.count(map_of(2), uses=1)
     else:
         group.disks.fail(Does.CLAIM, map_of(2), errno.EBUSY if trouble == "it is claimed" else errno.EIO)
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert group.leased() == {2} and group.node.state(map_of(2)) is GuardState.LIVE
     group.disks.first.clear()
     group.node.count(map_of(2))
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert not group.leased()
 
 
@@ -91,7 +91,7 @@ async def test_a_volume_that_cannot_go_stays_alone_and_goes_later(court, monkeyp
 async def test_a_lease_that_the_store_has_lost_keeps_no_other(court, monkeypatch):
     group = await unused(court, monkeypatch, 6)
     del group.store.records[resource(2), ME.node]
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert not group.leased() and not group.node.held()
 
 
@@ -99,10 +99,10 @@ async def test_a_lease_that_the_store_has_lost_keeps_no_other(court, monkeypatch
 async def test_without_an_answer_each_lease_of_the_call_stays_closed_until_the_next_try(court, monkeypatch):
     group = await unused(court, monkeypatch, 6)
     group.store.loses["release"] = len(SIX)
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert {group.node.state(map_of(number)) for number in SIX} == {GuardState.CLOSING}
     group.store.loses.clear()
-    await group.node.leases.releases.release_unused()
+    await group.node.leases.releaser.release_unused()
     assert not group.leased() and not group.node.held()
 
 

@@ -34,7 +34,7 @@ def test_what_is_unused_goes_through_closing(node: Node) -> None:
                 at_release.append(node.state(SECOND))
 
         node.store.during = look
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.probed == [(SECOND, GuardState.CLOSING)] and at_release == [GuardState.CLOSING]
         assert node.store.ours() == {} and node.held() == {} and node.state(SECOND) is GuardState.FREE
 
@@ -48,9 +48,9 @@ def test_after_a_btrfs_a_disk_without_openers_is_not_claimed(node: Node, facts, 
 
     async def scenario() -> None:
         await node.leases.acquire(node.there[SECOND], 1, facts, budget_s=LONG_S)
-        node.leases.taking.end_permit(1)
+        node.leases.acquirer.end_permit(1)
         node.disks.is_open = lambda _: is_open
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.held() == {} and bool(node.probed) == (is_open is not False)
 
     run(scenario())
@@ -63,11 +63,11 @@ def test_nothing_in_use_is_released(node: Node, counts: dict[str, int]) -> None:
         node.count(SECOND, **counts)
         node.openers[SECOND] = 1
         for _ in range(3):
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
             node.pass_s(100)
         assert node.store.calls == ["acquire"] and node.state(SECOND) is GuardState.LIVE
         node.count(SECOND)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -79,7 +79,7 @@ def test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lea
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, os.getpid())
-        giving = asyncio.create_task(node.leases.releases._release_in_background(B))
+        giving = asyncio.create_task(node.leases.releaser._release_in_background(B))
         node.pass_s(PROGRAM_NS / 1e9 - 1)
         await asyncio.sleep(3 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours() and node.state(SECOND) is GuardState.LIVE
@@ -112,7 +112,7 @@ def test_a_program_that_has_ended_keeps_a_lease_for_a_moment_only(node: Node) ->
     async def scenario(ended: int) -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, ended)
-        giving = asyncio.create_task(node.leases.releases._release_in_background(B))
+        giving = asyncio.create_task(node.leases.releaser._release_in_background(B))
         await asyncio.sleep(2 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours()
         node.pass_s(MOMENT_NS / 1e9)
@@ -128,7 +128,7 @@ def test_a_daemon_that_ends_waits_for_no_program_to_come_back(node: Node) -> Non
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, os.getpid())
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -138,7 +138,7 @@ def test_a_use_of_a_part_keeps_the_lease_of_the_whole(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[DISK])
         node.count(PART2, uses=1)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(PART2) is GuardState.LIVE
 
     run(scenario())
@@ -148,14 +148,14 @@ def test_a_permit_keeps_the_lease_until_it_is_over_or_forgotten(node: Node) -> N
     async def scenario() -> None:
         await node.take(node.there[SECOND], 1)
         await node.take(node.there[SECOND], 2)
-        node.leases.taking.end_permit(1)
-        await node.leases.releases.release_unused()
+        node.leases.acquirer.end_permit(1)
+        await node.leases.releaser.release_unused()
         assert node.state(SECOND) is GuardState.LIVE and node.store.ours()
         node.pass_s(PERMIT_NS / 1e9 - 1)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.state(SECOND) is GuardState.LIVE and node.store.ours()
         node.pass_s(2)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -166,10 +166,10 @@ def test_what_does_not_let_itself_be_opened_is_kept(node: Node, answer: int) -> 
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.disks.fail(Does.CLAIM, SECOND, answer)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.calls == ["acquire"] and node.state(SECOND) is GuardState.LIVE
         (node.sysfs / f"sys/dev/block/{SECOND}").rmdir()  # unless it is gone
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -186,7 +186,7 @@ def test_an_open_that_slipped_in_before_closing_is_seen(node: Node, monkeypatch:
                 node.count(SECOND, uses=1)
 
         monkeypatch.setattr(node.leases._ledger, "publish", slip_in)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.calls == ["acquire"] and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -203,7 +203,7 @@ def test_a_caller_that_asks_while_it_is_released_goes_to_the_store(node: Node) -
                 await go_on.wait()
 
         node.store.during = wait
-        releasing = asyncio.create_task(node.leases.releases.release_unused())
+        releasing = asyncio.create_task(node.leases.releaser.release_unused())
         await arrived.wait()
         asked = asyncio.create_task(node.leases.acquire(node.there[SECOND], 2, {}, budget_s=LONG_S))
         await turn()
@@ -232,7 +232,7 @@ def test_a_permit_that_comes_while_the_release_waits_is_not_disturbed(
             closing.append(node.state(SECOND))
 
         async with node.leases._locks.lock(frozenset({B})):
-            releasing = asyncio.create_task(node.leases.releases.release_unused())
+            releasing = asyncio.create_task(node.leases.releaser.release_unused())
             await turn()
             asked = asyncio.create_task(node.leases.acquire(node.there[SECOND], 2, {}, budget_s=LONG_S))
             await turn()
@@ -253,11 +253,11 @@ def test_a_whole_disk_goes_although_a_part_is_claimed(node: Node) -> None:
     async def scenario() -> None:
         await node.take(node.there[PART])
         await node.take(node.there[DISK])
-        node.leases.taking.end_permit(1)
+        node.leases.acquirer.end_permit(1)
         node.count(PART, uses=1)
         for dev in (DISK, PART):
             node.disks.fail(Does.CLAIM, dev, errno.EBUSY)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert set(node.store.ours()) == {A1} and node.state(PART) is GuardState.LIVE
         assert node.state(DISK) is GuardState.FREE
 
@@ -269,7 +269,7 @@ def test_a_whole_disk_stays_if_the_part_hangs_on_its_lease(node: Node) -> None:
         await node.hold(node.there[DISK])
         for dev in (DISK, PART):
             node.disks.fail(Does.CLAIM, dev, errno.EBUSY)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert set(node.store.ours()) == {A}
 
     run(scenario())
@@ -280,9 +280,9 @@ def test_the_loop_releases_and_survives(node: Node) -> None:
         await node.take(node.there[SECOND])
         await node.take(node.there[PART], 2)
         node.store.during = _fail_once()
-        loop = asyncio.create_task(node.leases.releases.run())
-        node.leases.taking.end_permit(1)
-        node.leases.taking.end_permit(2)
+        loop = asyncio.create_task(node.leases.releaser.run())
+        node.leases.acquirer.end_permit(1)
+        node.leases.acquirer.end_permit(2)
 
         def given_back() -> bool:
             node.leases.on_use_ended(DevNum(0, 0))
@@ -319,7 +319,7 @@ def test_what_was_written_has_arrived_before_the_lease_goes(node: Node) -> None:
                 at_release.append(len(node.dropped))
 
         node.store.during = look
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert at_release == [1] and node.dropped == [(SECOND, GuardState.CLOSING)]
 
     run(scenario())
@@ -330,7 +330,7 @@ def test_what_cannot_be_written_back_keeps_its_lease(node: Node, trouble: Except
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.disks.fail(Does.DROP, SECOND, trouble)
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -352,7 +352,7 @@ def test_nothing_is_released_before_the_guard_was_notified_of_it(node: Node) -> 
         await node.hold(node.there[SECOND])
         node.tables.guard.put, node.store.during = refuses, releasing
         for _ in range(2):
-            await node.leases.releases.release_unused()
+            await node.leases.releaser.release_unused()
         assert states == [GuardState.CLOSING] and B not in node.store.ours()
 
     run(scenario())

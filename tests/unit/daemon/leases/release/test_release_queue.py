@@ -74,12 +74,12 @@ def test_a_release_takes_no_more_calls_if_many_are_due_at_once(node: Node, name:
         released = asyncio.Queue()
         node.store.during = released.put
         with cProfile.Profile(builtins=False) as profile:
-            giving_back = asyncio.create_task(node.leases.releases.run())
+            giving_back = asyncio.create_task(node.leases.releaser.run())
             for _ in numbers:
                 while await released.get() != "release done":
                     pass
         giving_back.cancel()
-        await node.leases.releases.release_unused()
+        await node.leases.releaser.release_unused()
         # How often the loop turns depends on the threads.
         in_python = (each for each in profile.getstats() if not isinstance(each.code, str))  # 3.15 lists builtins too
         ours = (each for each in in_python if "/lib/python" not in each.code.co_filename)

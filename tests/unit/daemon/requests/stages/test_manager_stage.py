@@ -122,8 +122,8 @@ def test_the_managers_opinion_for_one_request_stands_for_no_other(node: Node) ->
         assert isinstance(await node.leases.acquire(other, 2, {}, budget_s=LONG_S), Denied)
         go.set()
         assert isinstance(await agent, Granted)
-        node.leases.taking.end_permit(1)
-        await node.leases.releases.release_unused()
+        node.leases.acquirer.end_permit(1)
+        await node.leases.releaser.release_unused()
         assert node.store.ours() == {}
         assert isinstance(await node.leases.acquire(starting, 3, {}, budget_s=LONG_S), Denied)
 
