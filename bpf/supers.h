@@ -7,7 +7,7 @@
 #include "ledger.h"
 
 /* A btrfs has no device of its own.  While it is outdated, the guard's table has an entry under the number that it gives
- * itself (enforcer/daemon/checks/outdated_stacks.py). */
+ * itself (enforcer/daemon/checks/outdated_watch.py). */
 static __always_inline bool is_btrfs(struct super_block *sb)
 {
 	return sb->s_magic == BTRFS_SUPER_MAGIC;

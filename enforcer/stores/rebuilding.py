@@ -17,7 +17,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease import UNREPORTED, Claim, Holder, Lease
 from enforcer.model.lease_names import is_name
-from enforcer.stores.claims import excludes
+from enforcer.stores.exclusion import excludes
 
 LAST_BOOT = "last_boot_id"  # a fact of the lease of a node that has not reported: its boot as the copy knew it, or ""
 

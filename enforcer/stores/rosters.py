@@ -8,7 +8,7 @@ from typing import Any, Protocol, runtime_checkable
 
 from enforcer.model.lease import Holder, Lease, Liveness
 from enforcer.model.reservations.roster import Roster, RosterMember, RosterRole
-from enforcer.stores.claims import NodeLiveness
+from enforcer.stores.exclusion import NodeLiveness
 
 CALL_S = 8.0  # a takeover waits for these calls, and nobody is better off if they give up early
 

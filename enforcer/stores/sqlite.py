@@ -40,7 +40,7 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import terms
-from enforcer.stores.claims import NodeLiveness, check_fence, judge
+from enforcer.stores.exclusion import NodeLiveness, check_fence, judge
 from enforcer.stores.interface import CanBeFull
 from enforcer.stores.refusals import make_refusal
 from enforcer.stores.retiring import RetiresNodes, check_retire

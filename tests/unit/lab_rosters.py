@@ -10,7 +10,7 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, Lease
 from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores import rosters
-from enforcer.stores.claims import NodeLiveness
+from enforcer.stores.exclusion import NodeLiveness
 
 
 @dataclass

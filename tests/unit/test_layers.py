@@ -215,7 +215,7 @@ def test_the_keepers_imports_stay_small() -> None:
     program = (
         "import sys; sys.modules['ssl'] = None\n"  # as the keeper does without TLS
         "import enforcer.keeper.duties\n"
-        "heavy = ('http.client', 'sqlite3', 'hashlib', 'enforcer.stores.claims')\n"
+        "heavy = ('http.client', 'sqlite3', 'hashlib', 'enforcer.stores.exclusion')\n"
         "print([m for m in heavy if m in sys.modules])\n"
         "print(next(l.split()[1] for l in open('/proc/self/status') if l.startswith('VmRSS')))\n"
     )

@@ -184,7 +184,7 @@ print(rss, *sys.modules)
     ("code", "mib", "without"),
     [
         (KEEPER, 14, {"enforcer.stores.etcd.connection.client", "enforcer.kernel.upcall"}),
-        (KEEPER + WITH_ETCD, 14, {"enforcer.stores.claims"}),
+        (KEEPER + WITH_ETCD, 14, {"enforcer.stores.exclusion"}),
         (REVOKER, 14, {"asyncio", "enforcer.cluster", "enforcer.kernel", "enforcer.stores"}),
     ],
     ids=["keeper", "keeper with etcd", "revoker"],

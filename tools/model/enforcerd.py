@@ -3,7 +3,7 @@
 
 ``Node.doing`` is where it stands: close, look: on the way to giving back; put, delete: it waits for the store. What
 follows from an event ``model/lifecycle.py`` decides; what a mode covers ``daemon/leases/grant/sharing.py``; what a
-release may delete ``stores/claims.py``.
+release may delete ``stores/exclusion.py``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from enforcer.model.lifecycle import (
     is_idle,
     step,
 )
-from enforcer.stores.claims import matching_releases
+from enforcer.stores.exclusion import matching_releases
 from tools.model.machines import Next, stop_ns
 from tools.model.state import NAMES, Answer, Message, Node, Paths, Scenario, Violation, World, holder
 from tools.model.store import AT_ONCE, noted, request, ruled, sent

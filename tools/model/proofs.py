@@ -16,7 +16,6 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Holder, Lease
 from enforcer.node.machine import BootRecord, on_this_machine
 from enforcer.stores import rebuilding
-from enforcer.stores.claims import NodeLiveness, judge
 from enforcer.stores.etcd.epochs import (
     Epoch,
     HistoryMatch,
@@ -26,6 +25,7 @@ from enforcer.stores.etcd.epochs import (
     updated_knowledge,
 )
 from enforcer.stores.etcd.joining import ROUND_S, JoinPeers, JoinRecord
+from enforcer.stores.exclusion import NodeLiveness, judge
 from tools.model.search import Explored, Found
 
 LUN, TTL_S, BUMP = ResourceId("wwn-a"), 30.0, 100

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The store and the way to it: it compares and writes in one step; the network keeps, delays and repeats.
 
-Who is in the way, and who is taken over, says ``stores/claims.py``; it is asked here with what a read finds.
+Who is in the way, and who is taken over, says ``stores/exclusion.py``; it is asked here with what a read finds.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from functools import cache
 
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Holder, Lease
-from enforcer.stores.claims import AbsenceTimes, NodeLiveness, Ruling, judge
+from enforcer.stores.exclusion import AbsenceTimes, NodeLiveness, Ruling, judge
 from tools.model.state import (
     FIGURES,
     NAMES,

@@ -21,7 +21,7 @@ MUTANTS = (
     Mutant(
         "chaos-stranded-taken-over",
         "A node that goes on writing after another was granted its lease is seen in the storage's log.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         TAKEN_OVER,
         "held.liveness is not Liveness.LIVE",
         RUN,
@@ -29,7 +29,7 @@ MUTANTS = (
     Mutant(
         "faults-stranded-taken-over",
         "The faults on Kubernetes find a second writer.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         TAKEN_OVER,
         "held.liveness is not Liveness.LIVE",
         f"{ON_KUBERNETES}::test_a_holder_that_is_cut_off_and_deleted_under_overload_keeps_its_disk",
@@ -37,7 +37,7 @@ MUTANTS = (
     Mutant(
         "faults-fenced-not-taken-over",
         "The faults on Kubernetes find a failover that is overdue.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         TAKEN_OVER,
         "held.liveness in (Liveness.REBOOTED, Liveness.SILENT)",
         f"{ON_KUBERNETES}::test_a_holder_that_is_tainted_while_lists_expire_loses_its_disk",

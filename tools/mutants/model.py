@@ -24,7 +24,7 @@ MUTANTS = (
     Mutant(
         "takeover-ignores-the-guarantee",
         "Who promised nothing is not taken over by time.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "            if guarantee in SELF_FENCING:\n",
         "            if guarantee is not Guarantee.RESERVATION:\n",
         MODEL,
@@ -32,7 +32,7 @@ MUTANTS = (
     Mutant(
         "taken-over-and-not-fenced",
         "Who was taken over by time gets no session in that boot any more.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "        gone = (h.lease.holder for h in writers if h.liveness is Liveness.SILENT)\n",
         "        gone = iter(list[Holder]())\n",
         MODEL,
@@ -49,7 +49,7 @@ MUTANTS = (
     Mutant(
         "unanswered-release-trusted",
         "What a late release may still delete is written anew before it is permitted.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "token is not None and all(sure.get(r) == token for r in self.wanted)",
         "token is not None",
         MODEL,

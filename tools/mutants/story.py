@@ -49,7 +49,7 @@ STORY_MUTANTS = (
     Mutant(
         "stranded-taken-over",
         "The lease of a node that is gone, but not proven silent, is nobody else's.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)",
         "held.liveness is not Liveness.LIVE",
         TO_STRANDED[-1],
@@ -70,7 +70,7 @@ UNTOUCHED = (
     Mutant(
         "stranded-lun-taken-over",
         "A dirty journal that a dead node left on a whole LUN is not replayed by another one's mount.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "    return held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)\n",
         "    return held.liveness is not Liveness.LIVE and not held.lease.resource.path\n",
         DIRTY,

@@ -26,7 +26,7 @@ from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.marks import medium, recovery
 from enforcer.storage.marks.marks import Mark
-from enforcer.stores.claims import touched_clean_releases
+from enforcer.stores.exclusion import touched_clean_releases
 from enforcer.stores.interface import KeepsCleanReleases, LeaseStore
 from enforcer.util.errors import EnforcerError, LeaseLost
 

@@ -22,7 +22,7 @@ from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.store_health import StoreHealth
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.stores.interface import StoreReader, read_snapshot
 from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import StoreUnavailable

@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.outdated_stacks import REMEDY
@@ -31,7 +31,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import DENIED, Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.stores import claims, refusals
+from enforcer.stores import exclusion, refusals
 from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
@@ -176,7 +176,7 @@ class KernelEventHandler:
         blocking: tuple[HeldLease, ...] = ()
         if known is not None and event.state in (GuardState.FREE, GuardState.ELSEWHERE):
             held = self._leases.held_by_others(known.device)
-            blocking = tuple(other for other in held if not claims.may_take_over(other))
+            blocking = tuple(other for other in held if not exclusion.may_take_over(other))
         for_pool = EventFlag.POOL in event.flags
         if for_pool and event.state == GuardState.LIVE:
             reason = _NO_POOL

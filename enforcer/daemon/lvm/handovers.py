@@ -30,7 +30,7 @@ from enforcer.storage.disk_access import PROCESS_SCAN_WAIT, DiskAccess, WaitPoli
 from enforcer.storage.guests import helpers as guest_helpers
 from enforcer.storage.guests import qemu
 from enforcer.storage.guests.managers import WITHIN_S, GuestManagers
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal

@@ -29,7 +29,7 @@ from enforcer.storage.identity import names
 from enforcer.storage.lvm import metadata
 from enforcer.storage.lvm.commands import LvmCommand
 from enforcer.storage.lvm.metadata import BadMetadata, Volume, VolumeGroupMetadata
-from enforcer.stores.claims import require_readable
+from enforcer.stores.exclusion import require_readable
 
 Places = Mapping[str, Collection[ResourceId]]  # by the UUID of a physical volume
 

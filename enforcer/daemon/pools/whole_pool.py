@@ -26,7 +26,7 @@ from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.lease import Denied, Granted, HeldLease, Liveness
 from enforcer.model.request_clock import during
 from enforcer.model.steps import STORE
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.stores.refusals import make_refusal
 
 _LABELS = {PoolKind.MD: "linux_raid_member", PoolKind.ZFS: "zfs_member"}  # their types, for wipefs

@@ -18,7 +18,7 @@ from enforcer.model.lease_names import is_name
 from enforcer.model.reservations.roster import Boot, Roster, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node
 from enforcer.storage.reservations.missed_keys import MissedKeys
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.errors import EnforcerError, UsageError
 

@@ -24,7 +24,7 @@ from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.stores.refusals import fence_command
 
 MAX_WAITS = 8  # checks of another node's eviction before this one sends an abort too, which spoils the proof of both
@@ -47,7 +47,7 @@ class JoinGoal:
     nvme: bool = False
     in_use: bool = False
     on_paths: frozenset[int] = frozenset()  # the keys that this node's paths had when the run began
-    lio: bool = False  # an abort may miss writes, or hang the storage: see ``method.py``
+    lio: bool = False  # an abort may miss writes, or hang the storage: see ``eviction_method.py``
     passed_through: bool = False  # a reset proves nothing
 
 

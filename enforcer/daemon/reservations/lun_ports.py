@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.lun_commands import LunCommands
-from enforcer.daemon.reservations.method import EvictionMethod, choose_method
+from enforcer.daemon.reservations.eviction_method import EvictionMethod, choose_method
 from enforcer.model.disks.concurrent_calls import first_answer, prompt_answers
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.request_clock import has_caller, remaining_s, wait_s

@@ -15,10 +15,10 @@ from typing import TypeVar
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.reservations import joining, leaving
 from enforcer.daemon.reservations.bystanders import BesideBystander, Bystanders
+from enforcer.daemon.reservations.eviction_method import EvictionMethod
 from enforcer.daemon.reservations.hidden_paths import HiddenPaths, Unreservable
 from enforcer.daemon.reservations.joining import JoinGoal, JoinOutcome, JoinProgress, JoinStep
 from enforcer.daemon.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, describe_error, is_unexecuted
-from enforcer.daemon.reservations.method import EvictionMethod
 from enforcer.model.disks.resource import DevNum
 from enforcer.model.lease import Guarantee, Liveness
 from enforcer.model.orphaned_reservations import all_keys, stray_keys

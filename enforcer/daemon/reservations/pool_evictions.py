@@ -21,7 +21,7 @@ from enforcer.model.lease import Denied, HeldLease, Liveness
 from enforcer.model.request_clock import during
 from enforcer.model.reservations.roster import Roster, boot_of
 from enforcer.model.steps import STORE
-from enforcer.stores.claims import may_take_over, require_readable
+from enforcer.stores.exclusion import may_take_over, require_readable
 from enforcer.stores.interface import LeaseStore
 from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError

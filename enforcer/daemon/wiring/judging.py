@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from enforcer.daemon.checks.outdated_remedies import describe
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.wiring.core import Base

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.config.backends import make_mount_board
 from enforcer.daemon.lvm.volumes import VolumeService
 from enforcer.daemon.requests.stages.outdated_stage import refuse_outdated

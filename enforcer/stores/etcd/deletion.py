@@ -9,11 +9,11 @@ from collections.abc import Container, Mapping, Sequence
 from enforcer.model.clean_release import Release
 from enforcer.model.lease import Holder
 from enforcer.model.reservations.roster import boot_of
-from enforcer.stores.claims import matching_releases, nearby_records, stays_clean
 from enforcer.stores.etcd import clean_releases
 from enforcer.stores.etcd.connection.api import Etcd, delete, if_modified_at, if_range_unwritten_since
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.stores.etcd.snapshots import SnapshotReader
+from enforcer.stores.exclusion import matching_releases, nearby_records, stays_clean
 from enforcer.util.errors import StoreUnavailable
 
 _BATCH_SIZE = 50  # leases of one LUN; with their records, they need two compares each, and etcd takes 128

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 
 from enforcer.model.lease import Guarantee
 from enforcer.model.lease_names import is_name
-from enforcer.stores.claims import Ruling
 from enforcer.stores.etcd.connection.api import delete, put
 from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.records import KeyLayout, write_fence, write_last_grant, write_lease
+from enforcer.stores.exclusion import Ruling
 
 
 def last_grant_key(layout: KeyLayout, lun: str) -> str:

@@ -14,7 +14,6 @@ from enforcer.model.lease import Holder
 from enforcer.model.request_clock import wait_s
 from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores import rosters
-from enforcer.stores.claims import NodeLiveness
 from enforcer.stores.etcd.boot_counts import BootCounts
 from enforcer.stores.etcd.connection.api import (
     Etcd,
@@ -29,6 +28,7 @@ from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout, read_value, unreadable, write_lease, write_value
 from enforcer.stores.etcd.snapshots import EtcdSnapshot, SnapshotReader
+from enforcer.stores.exclusion import NodeLiveness
 from enforcer.stores.rosters import CALL_S
 from enforcer.util.errors import StoreUnavailable
 

@@ -28,7 +28,6 @@ from enforcer.model.disks.disk_facts import STATE
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import UNREADABLE, Claim, HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.lease_names import is_name
-from enforcer.stores.claims import AbsenceTimes, NodeLiveness
 from enforcer.stores.conflict_board import DoubleUse, HasConflicts
 from enforcer.stores.contact import ContactTracker
 from enforcer.stores.etcd.clean_releases import LunCleanReleases
@@ -48,6 +47,7 @@ from enforcer.stores.etcd.records import (
     read_seen,
     unreadable,
 )
+from enforcer.stores.exclusion import AbsenceTimes, NodeLiveness
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 

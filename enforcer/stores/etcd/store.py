@@ -55,16 +55,6 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.node.session import NO_SESSION, SessionFacts
-from enforcer.stores.claims import (
-    Ruling,
-    check_fence,
-    check_released,
-    guarantee_for_modes,
-    judge,
-    merge_by_resource,
-    stays_clean,
-    weakest_guarantee,
-)
 from enforcer.stores.confirmed_tokens import ConfirmedTokens
 from enforcer.stores.conflict_board import HasConflictBoard
 from enforcer.stores.contact import TracksContact
@@ -101,6 +91,16 @@ from enforcer.stores.etcd.seen_record import SeenRecord
 from enforcer.stores.etcd.snapshots import EtcdOverview, EtcdSnapshot, SnapshotReader
 from enforcer.stores.etcd.space_check import EtcdSpaceCheck
 from enforcer.stores.etcd.verifying_client import VerifyingClient
+from enforcer.stores.exclusion import (
+    Ruling,
+    check_fence,
+    check_released,
+    guarantee_for_modes,
+    judge,
+    merge_by_resource,
+    stays_clean,
+    weakest_guarantee,
+)
 from enforcer.stores.interface import CanBeFull, KeepsCleanReleases, ShowsStartingBoots, TakesSnapshots, WaitsToJoin
 from enforcer.stores.mount_board import HasMountBoard
 from enforcer.stores.rebuilding import HasRebuilder

@@ -32,8 +32,8 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, Liveness, NodeRecord
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import state_space, terms
-from enforcer.stores.claims import NodeLiveness, check_fence, judge, merge_by_resource
 from enforcer.stores.confirmed_tokens import ConfirmedTokens
+from enforcer.stores.exclusion import NodeLiveness, check_fence, judge, merge_by_resource
 from enforcer.stores.external import protocol
 from enforcer.stores.external.peer import ExternalPeer
 from enforcer.stores.external.protocol import PeerGrant, PeerState, ProtocolViolation

@@ -14,8 +14,8 @@ from collections.abc import Collection
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.lease import Lease
-from enforcer.stores.claims import touched_clean_releases
 from enforcer.stores.decode_cache import DecodeCache
+from enforcer.stores.exclusion import touched_clean_releases
 from enforcer.stores.kubernetes.connection.api import Json
 
 _FIELD = "clean"

@@ -26,8 +26,8 @@ from enforcer.model.clean_release import Release
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.model.lease_facts import trim_facts
-from enforcer.stores.claims import Ruling, check_released, nearby_records, without
 from enforcer.stores.etcd.records import utc_now
+from enforcer.stores.exclusion import Ruling, check_released, nearby_records, without
 from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import DiskLease, StoreState

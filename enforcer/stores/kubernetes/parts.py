@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, HeldLease, Holder, Lease, Liveness
-from enforcer.stores.claims import NodeLiveness, Ruling, judge, nearby_records
+from enforcer.stores.exclusion import NodeLiveness, Ruling, judge, nearby_records
 from enforcer.stores.kubernetes.disk_leases import DiskLeaseObjects
 from enforcer.stores.kubernetes.nodes.readiness import StoreReadiness
 from enforcer.stores.kubernetes.nodes.stops import StoreStops

@@ -22,8 +22,8 @@ from dataclasses import replace
 
 from enforcer.model.deadlines import margin_s
 from enforcer.model.lease import UNREADABLE, Holder
-from enforcer.stores.claims import NodeLiveness
 from enforcer.stores.etcd.records import utc_now
+from enforcer.stores.exclusion import NodeLiveness
 from enforcer.stores.kubernetes.connection.api import Json, KubernetesApi
 from enforcer.stores.kubernetes.nodes import ring
 from enforcer.stores.kubernetes.nodes.node_info import node_info

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from enforcer.model.disks.volumes import WISHES, is_volume
 from enforcer.model.lease import UNREADABLE, HeldLease, Holder, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import is_name
-from enforcer.stores.claims import NodeLiveness, may_take_over
 from enforcer.stores.conflict_board import DoubleUse, HasConflicts
+from enforcer.stores.exclusion import NodeLiveness, may_take_over
 from enforcer.stores.kubernetes.nodes.neighbours import NeighbourTracker
 from enforcer.stores.kubernetes.nodes.readiness import is_deposed
 from enforcer.stores.kubernetes.objects import texts

@@ -17,8 +17,8 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import UNREPORTED, Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, NodeRecord
 from enforcer.node.session import SessionFacts
-from enforcer.stores.claims import check_fence
 from enforcer.stores.conflict_board import DoubleUse, HasConflictBoard
+from enforcer.stores.exclusion import check_fence
 from enforcer.stores.interface import (
     EstimatesAbsences,
     FindsUnleasedUses,

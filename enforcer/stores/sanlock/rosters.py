@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from enforcer.model.lease import Holder
 from enforcer.model.reservations.roster import Roster, RosterMember
-from enforcer.stores.claims import without
+from enforcer.stores.exclusion import without
 from enforcer.stores.rosters import CALL_S, changed_leases, without_ended_boots
 from enforcer.stores.sanlock.changes import ChangeFunction
 from enforcer.stores.sanlock.records import SanlockRecords

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from enforcer.model.lease import Claim, Guarantee, HeldLease, Holder, Lease, Liveness
-from enforcer.stores.claims import NodeLiveness, nearby_records
+from enforcer.stores.exclusion import NodeLiveness, nearby_records
 from enforcer.stores.sanlock.area import BODY_BYTES, DeltaLease
 from enforcer.stores.sanlock.client import HostState
 from enforcer.stores.sanlock.records import NodeEntry, SanlockRecords

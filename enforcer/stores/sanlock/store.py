@@ -40,7 +40,10 @@ from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, H
 from enforcer.model.lease_names import is_name
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import state_space
-from enforcer.stores.claims import (
+from enforcer.stores.confirmed_tokens import ConfirmedTokens
+from enforcer.stores.contact import TracksContact
+from enforcer.stores.etcd.records import utc_now
+from enforcer.stores.exclusion import (
     NodeLiveness,
     check_fence,
     check_released,
@@ -52,9 +55,6 @@ from enforcer.stores.claims import (
     touched_clean_releases,
     without,
 )
-from enforcer.stores.confirmed_tokens import ConfirmedTokens
-from enforcer.stores.contact import TracksContact
-from enforcer.stores.etcd.records import utc_now
 from enforcer.stores.highest_tokens import HighestTokens
 from enforcer.stores.interface import HasPaths, KeepsCleanReleases
 from enforcer.stores.refusals import make_refusal

@@ -18,10 +18,10 @@ from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.disks.disk_facts import PublishedFacts, UnleasedUse
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Denied, Holder, Liveness
-from enforcer.stores.claims import require_readable
 from enforcer.stores.etcd.connection.api import Etcd, delete, put
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.records import KeyLayout, write_seen
+from enforcer.stores.exclusion import require_readable
 from enforcer.stores.interface import read_nearby_snapshot
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError

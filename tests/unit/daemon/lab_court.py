@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from lab_node import SAN, SECOND, Node, run
 
 from enforcer.cluster.view import ClusterView, NoCluster
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.local_disks import LocalDisks
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.reserved_luns import ReservedLuns

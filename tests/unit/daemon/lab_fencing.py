@@ -19,7 +19,7 @@ from enforcer.daemon.fencing.fences import Fencer
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.lease import Denied, HeldLease, Holder
 from enforcer.settings import FenceAgent, FencingSettings
-from enforcer.stores.claims import NodeLiveness, check_fence
+from enforcer.stores.exclusion import NodeLiveness, check_fence
 from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 

@@ -35,7 +35,7 @@ from enforcer.model.reservations.roster import RosterMember
 from enforcer.policy.rules import Defaults, Match, Policy, Rule
 from enforcer.storage.identity.system import SystemDevices
 from enforcer.storage.usage.scan import Usage
-from enforcer.stores.claims import NodeLiveness, judge
+from enforcer.stores.exclusion import NodeLiveness, judge
 from enforcer.stores.refusals import make_refusal
 from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable

@@ -25,7 +25,7 @@ from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Guarantee, Holder, Lease
 from enforcer.model.reservations.roster import Boot, RosterMember, boot_of
 from enforcer.settings.eviction import Eviction
-from enforcer.stores.claims import NodeLiveness, judge
+from enforcer.stores.exclusion import NodeLiveness, judge
 from enforcer.stores.refusals import make_refusal
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.array import Array, NvmePath, ScsiPath

@@ -12,7 +12,7 @@ from enforcer.model.clean_release import Release
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Guarantee, HeldLease, Holder, Lease, LeaseStatus, Liveness
-from enforcer.stores.claims import AbsenceTimes, NodeLiveness, covering_mode, judge, matching_releases
+from enforcer.stores.exclusion import AbsenceTimes, NodeLiveness, covering_mode, judge, matching_releases
 from enforcer.stores.refusals import make_refusal
 
 RESOURCES = [ResourceId.parse(text) for text in ("a", "a/p1", "a/p2", "a/p2/lv", "b", "b/p1")]

@@ -13,7 +13,7 @@ from enforcer.health import peers
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
 from enforcer.model.lease import UNREADABLE, Holder, NodeRecord
-from enforcer.stores.claims import AbsenceTimes
+from enforcer.stores.exclusion import AbsenceTimes
 from enforcer.stores.kubernetes.connection.api import _parsed
 from enforcer.stores.sanlock import records
 

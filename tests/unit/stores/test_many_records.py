@@ -12,7 +12,7 @@ import pytest
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Handover, HeldLease, Holder, Lease, Liveness
-from enforcer.stores.claims import judge, nearby_records, touched_clean_releases
+from enforcer.stores.exclusion import judge, nearby_records, touched_clean_releases
 from enforcer.stores.kubernetes.objects import StoredObject
 from enforcer.stores.kubernetes.records import DiskLease, NodeDisk, write_lease
 from enforcer.stores.sanlock.records import SanlockRecords, load

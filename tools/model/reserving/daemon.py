@@ -16,7 +16,7 @@ from enforcer.model.lease import Claim, Liveness
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import RosterMember, RosterRole
 from enforcer.storage.reservations.keys import is_same_node, key_of_node
-from enforcer.stores.claims import judge
+from enforcer.stores.exclusion import judge
 from tools.model.reserving.array import Command, carry_out, report
 from tools.model.reserving.claims import examined, permitted
 from tools.model.reserving.paths import withheld

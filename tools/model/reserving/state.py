@@ -15,7 +15,7 @@ from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole
 from enforcer.storage.reservations.keys import key_of_node
-from enforcer.stores.claims import NodeLiveness
+from enforcer.stores.exclusion import NodeLiveness
 from tools.model.reserving.array import Array, Command
 
 NAMES = ("node-1", "node-2", "node-3")

@@ -20,7 +20,7 @@ MUTANTS = (
     Mutant(
         "look-takes-over-after-a-cut",
         "A look leaves its lease to a holder that has cut itself off.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "spared = not takes_over and needs_takeover(record)",
         "spared = False",
         f"{_PURPOSE}::test_a_probe_gets_only_a_lease_whose_holder_cannot_come_back_to_it",

@@ -129,7 +129,7 @@ MUTANTS = (
     Mutant(
         "evicted-unwatched",
         "A node that was away itself evicts nobody before it has watched for a ttl.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         " and present is None and self.steady_contact:",
         " and present is None:",
         SPARING,

@@ -13,7 +13,7 @@ MUTANTS = (
     Mutant(
         "volumes-meet",
         "Volumes of one group are used side by side.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "return extents.overlap(lease.extents, claim.extents)",
         "return True",
         f"{SIDE}::test_volumes_of_one_group_are_used_side_by_side",
@@ -21,7 +21,7 @@ MUTANTS = (
     Mutant(
         "volumes-by-name-only",
         "No sector is written by two nodes, whatever the volumes are called.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "return extents.overlap(lease.extents, claim.extents)",
         "return False",
         f"{LVM}::test_no_sector_is_written_by_two_nodes",
@@ -29,7 +29,7 @@ MUTANTS = (
     Mutant(
         "volumes-changed-at-once",
         "No change of a group's metadata is lost.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "return not lease.mode.compatible(claim.mode)",
         'return one.path != ("vg",) and not lease.mode.compatible(claim.mode)',
         f"{LVM}::test_no_change_of_metadata_is_lost[12]",
@@ -141,7 +141,7 @@ MUTANTS = (
     Mutant(
         "volumes-dead-heir-frees",
         "A node that dies in a hand-over frees nothing.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "    return held.liveness in (Liveness.FENCED,",
         "    gone = held.lease.handover is not None and held.liveness is Liveness.STRANDED\n"
         "    return gone or held.liveness in (Liveness.FENCED,",

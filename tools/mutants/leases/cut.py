@@ -67,7 +67,7 @@ MUTANTS = (
     Mutant(
         "takes-over-who-promised-nothing",
         "A paused node that promised nothing is not taken over until it was fenced.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "            if guarantee in SELF_FENCING:\n",
         "            if guarantee in SELF_FENCING or guarantee is Guarantee.NONE:\n",
         "tests/vm/fencing/test_reservation.py::"

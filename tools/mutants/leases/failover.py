@@ -35,7 +35,7 @@ MUTANTS = (
     Mutant(
         "never-evicts",
         "A holder with a reservation is evicted when its session has ended.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "                return Liveness.PREEMPTIBLE\n",
         "                return Liveness.STRANDED\n",
         f"{_STORY}[takeovers-by-reservation]",
@@ -43,7 +43,7 @@ MUTANTS = (
     Mutant(
         "never-takes-over-after-a-cut",
         "A holder that has promised a cut is taken over when its time is up.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "                return Liveness.SILENT\n",
         "                return Liveness.STRANDED\n",
         f"{_STORY}[takeovers-after-a-cut]",

@@ -45,7 +45,7 @@ MUTANTS = (
     Mutant(
         "name-proves-a-reboot",
         "Other nodes do not take a new boot id under a name for a reboot.",
-        "enforcer/stores/claims.py",
+        "enforcer/stores/exclusion.py",
         "if present is not None and present.follows(holder.boot_id):",
         "if present is not None:",
         MODEL,

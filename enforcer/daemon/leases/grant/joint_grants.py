@@ -18,7 +18,7 @@ from enforcer.daemon.leases.holdings import Holdings
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import is_volume, parent_resource
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease
-from enforcer.stores.claims import excludes
+from enforcer.stores.exclusion import excludes
 
 MAX_LEASES = 40  # of one grant; with the records that go for them, etcd takes them in one transaction
 

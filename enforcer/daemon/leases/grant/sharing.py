@@ -26,7 +26,7 @@ from enforcer.daemon.usage.readers import Readers
 from enforcer.model.disks.resource import Device, Mode, ResourceId
 from enforcer.model.lease import CLAIM, Denied, Handover, LeaseStatus
 from enforcer.storage.filesystems import clusterfs
-from enforcer.stores.claims import covering_mode
+from enforcer.stores.exclusion import covering_mode
 
 PostGrantCheck = Callable[[GrantReads], Awaitable[Denied | None]]
 STALE_READER = "its reader may have seen another node's writes, or has several devices"

@@ -27,7 +27,7 @@ from enforcer.model.steps import Step
 from enforcer.policy import message
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.read_only import OBEYING_FSTYPES
-from enforcer.stores.claims import may_take_over, needs_takeover
+from enforcer.stores.exclusion import may_take_over, needs_takeover
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError
 from enforcer.util.replace import replace

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.guard.guard_table import GuardTable
 from enforcer.daemon.devices.outdated_stacks import REMEDY, OutdatedLayer, OutdatedStacks
 from enforcer.daemon.requests.request import GO_ON, Request

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied, HeldLease, Lease, Liveness
-from enforcer.stores.claims import may_take_over
+from enforcer.stores.exclusion import may_take_over
 from enforcer.stores.kubernetes.connection.api import Json
 from enforcer.stores.kubernetes.objects import decoding, label, text, texts
 from enforcer.stores.kubernetes.own_record import ASKS

@@ -22,7 +22,7 @@ from enforcer.daemon.wiring.core import StartOptions
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, HeldLease, Holder
-from enforcer.stores.claims import NodeLiveness
+from enforcer.stores.exclusion import NodeLiveness
 from enforcer.stores.sqlite import SqliteStore
 from enforcer.util import clock
 from enforcer.util.errors import StoreUnavailable

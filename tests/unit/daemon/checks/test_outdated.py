@@ -12,7 +12,7 @@ from lab_node import ME, OTHER, SAN
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.outdated_remedies import describe
-from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.checks.outdated_watch import OutdatedWatch
 from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.wiring.devices import make_devices

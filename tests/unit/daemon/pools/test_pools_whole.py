@@ -21,7 +21,7 @@ from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.storage.pools.zfs import ZfsCommand, ZfsConfig
-from enforcer.stores.claims import NodeLiveness
+from enforcer.stores.exclusion import NodeLiveness
 from tools.rig.disks import SIZE, Does
 from tools.rig.labels import BTRFS_AT, btrfs_label
 

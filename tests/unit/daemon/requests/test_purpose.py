@@ -22,7 +22,7 @@ from enforcer.model.intent import Effect
 from enforcer.model.lease import Claim, HeldLease, Lease, Liveness
 from enforcer.policy.rules import RuleVerdict
 from enforcer.storage.guests import qemu
-from enforcer.stores.claims import judge
+from enforcer.stores.exclusion import judge
 
 READ = AskFlag.EXCLUSIVE | AskFlag.READ_ONLY
 

@@ -16,7 +16,7 @@ from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Guarantee, Holder, Lease
 from enforcer.model.reservations.roster import boot_of
-from enforcer.stores.claims import judge, weakest_guarantee
+from enforcer.stores.exclusion import judge, weakest_guarantee
 from enforcer.stores.refusals import make_refusal
 
 POOL = Pool(PoolKind.MD, "07" * 16, "books").resource

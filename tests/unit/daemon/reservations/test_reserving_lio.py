@@ -9,8 +9,8 @@ import pytest
 from lab_reserving import LUN, P1, P2, P3, story
 from lab_waiting import pass_s, until
 
+from enforcer.daemon.reservations.eviction_method import choose_method
 from enforcer.daemon.reservations.lun_ports import ABORT_S
-from enforcer.daemon.reservations.method import choose_method
 from enforcer.daemon.reservations.trial import ReservationTrial
 from enforcer.model.lease import Guarantee
 from enforcer.model.reservations.roster import boot_of

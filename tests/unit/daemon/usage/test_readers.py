@@ -17,7 +17,7 @@ from enforcer.model.intent import Effect, Verdict
 from enforcer.model.lease import Claim, Denied, Guarantee, Lease, LeaseStatus
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.storage.usage.scan import Usage
-from enforcer.stores.claims import guarantee_for_modes
+from enforcer.stores.exclusion import guarantee_for_modes
 from enforcer.stores.rebuilding import changes_for_rebuild
 from tools.rig.disks import Does
 

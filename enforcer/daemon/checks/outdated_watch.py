@@ -31,7 +31,7 @@ from enforcer.storage.usage.running_stacks import (
     find_stacked_driver,
     zfs_pools,
 )
-from enforcer.stores.claims import excludes
+from enforcer.stores.exclusion import excludes
 from enforcer.stores.interface import StoreReader
 from enforcer.stores.rebuilding import is_unheard
 from enforcer.util.clock import boot_ns
