@@ -100,7 +100,7 @@ class WatchdogController:
                 path,
                 tiers.watchdog_s,
                 in_use=self._probe.in_use,
-                refused=self._probe.cut_has_failed,
+                cut_failed=self._probe.cut_has_failed,
                 open_device=self._open,
             )
             self._feeder.last_pet_ns = _previous_last_pet_ns(run_dir)

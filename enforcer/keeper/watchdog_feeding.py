@@ -28,12 +28,9 @@ from enforcer.util.clock import boot_ns
 FEEDS_PER_TIMEOUT = 5  # within the time-out that was set on the device
 
 
-def may_feed(now_ns: int, last_pet_ns: int, *, refused: bool, in_use: Callable[[], bool]) -> bool:
-    """Return True if the watchdog may be fed now.
-
-    ``refused`` means that the cut has failed.
-    """
-    return (now_ns < last_pet_ns and not refused) or not in_use()
+def may_feed(now_ns: int, last_pet_ns: int, *, cut_failed: bool, in_use: Callable[[], bool]) -> bool:
+    """Return True if the watchdog may be fed now."""
+    return (now_ns < last_pet_ns and not cut_failed) or not in_use()
 
 
 def has_guarded_use(tables: Tables, cut: Callable[[], frozenset[DevNum]] = frozenset) -> bool:
@@ -77,7 +74,7 @@ class WatchdogFeeder:
         watchdog_s: float,
         *,
         in_use: Callable[[], bool],
-        refused: Callable[[], bool],
+        cut_failed: Callable[[], bool],
         open_device: Callable[..., Watchdog],
         clock_ns: Callable[[], int] = boot_ns,
     ) -> None:
@@ -85,7 +82,7 @@ class WatchdogFeeder:
 
         ``watchdog_s`` is W. ``in_use()`` may raise OSError or EnforcerError, which counts as use.
         """
-        self._path, self._watchdog_s, self._in_use, self._refused = path, watchdog_s, in_use, refused
+        self._path, self._watchdog_s, self._in_use, self._cut_failed = path, watchdog_s, in_use, cut_failed
         self._open_device, self._clock_ns = open_device, clock_ns
         self._device: Watchdog | None = None
         self._stopping = threading.Event()
@@ -109,9 +106,11 @@ class WatchdogFeeder:
         Raises nothing.
         """
         try:
-            if not may_feed(self._clock_ns(), self.last_pet_ns, refused=self._refused(), in_use=self._may_be_in_use):
+            if not may_feed(
+                self._clock_ns(), self.last_pet_ns, cut_failed=self._cut_failed(), in_use=self._may_be_in_use
+            ):
                 return
-            if self._device is None:  # not before it may be fed: to set its time-out is a meal
+            if self._device is None:  # not before it may be fed, because setting its timeout feeds it
                 self._device = self._open_device(self._path, self._watchdog_s, idle=not self._may_be_in_use())
             self._device.feed()
             self.error = ""

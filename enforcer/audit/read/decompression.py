@@ -2,6 +2,7 @@
 """Decompress rotated logs.
 
 The first bytes identify the compressor, because logrotate's ``compressext`` may be anything.
+``linux/files/compressors.py`` lists the formats.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The command ``status``: show the protection of this node or its cluster, and the findings."""
+"""The command ``status``: show the protection of this node or its cluster, and the findings.
+
+``cli/views/status_grid.py`` draws the screen.
+"""
 
 from __future__ import annotations
 

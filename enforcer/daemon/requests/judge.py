@@ -169,7 +169,7 @@ class Judge:
                 (pods.join, "the other pods that write to {}"),
                 # Is it a driver's map on a volume that nodes share?
                 (pods.load, "the claim below a driver's map"),
-                # Is it a reader? Then it goes through the last two there
+                # Is it a reader? That stage calls the next one and the last one itself.
                 (readers.judge, "the readers of {}"),
                 # Is it the use of a volume, or a guest that moves here?
                 (volumes.use, "the users of {}"),

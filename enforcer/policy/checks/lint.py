@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Warn, with file and line, of what a policy allows but hardly intends. Nothing stops a reload."""
+"""Warn, with file and line, of what a policy allows but hardly intends. Nothing stops a reload.
+
+``mask_warnings.py`` has the warnings for globs that match nothing.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +33,6 @@ UNSTABLE_NAME = re.compile(r"(/dev/)?(sd|vd|xvd|dm-|nvme\d|nbd\d|md\d|loop\d)[a-
 _INHERITED_NAME = re.compile(r"(vg|lv|partuuid|partlabel):")
 
 _LIKE_A_POLICY = re.compile(r"[0-9]{2}-.+\.toml(?:\.txt)?", re.IGNORECASE)
-
-#: How other programs spell a LUN, or name what is on it. ``spellings`` says what it means; others import this.
 
 
 def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:

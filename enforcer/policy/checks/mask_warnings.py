@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Warnings for masks that match nothing.
 
-``masks.py`` has the errors; these stay warnings, so that old files load.
-
 ``policy/masks.py`` has the errors; these stay warnings, so that old files load.
 """
 

@@ -60,10 +60,15 @@ class Clock:
 class Kennel:
     """A feeder with its dog, told that the last renewal was sent at 0."""
 
-    def __init__(self, *, in_use: Callable[[], bool] = lambda: True, refused: bool = False) -> None:
-        self.clock, self.dogs, self.refused = Clock(), list[Dog](), refused
+    def __init__(self, *, in_use: Callable[[], bool] = lambda: True, cut_failed: bool = False) -> None:
+        self.clock, self.dogs, self.cut_failed = Clock(), list[Dog](), cut_failed
         self.feeder = WatchdogFeeder(
-            "/dev/dog", W_S, in_use=in_use, refused=lambda: self.refused, open_device=self.opens, clock_ns=self.clock
+            "/dev/dog",
+            W_S,
+            in_use=in_use,
+            cut_failed=lambda: self.cut_failed,
+            open_device=self.opens,
+            clock_ns=self.clock,
         )
         self.feeder.last_pet_ns = SESSION.last_pet_ns(0)
 
@@ -133,7 +138,7 @@ def test_uncertain_uses_and_a_cut_that_failed_are_not_fed() -> None:
         raise OSError("no table")
 
     assert Kennel(in_use=broken).until(3 * SILENT).bites_ns <= SILENT
-    kennel = Kennel(refused=True)
+    kennel = Kennel(cut_failed=True)
     kennel.feeder.feed_once()
     assert not kennel.dogs, "what should have cut us off has failed"
 

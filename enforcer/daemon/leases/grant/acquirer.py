@@ -2,8 +2,8 @@
 """Acquires the leases of one device, step by step. The order of the steps protects data.
 
 ``_obtain_grant`` has the steps under the LUN's lock, which also serve the first uses of other volumes that wait for
-that lock (``joint_grants.py``). ``_prepare_use`` has those of each single use. The first step that returns a refusal
-ends the acquisition.
+that lock (``joint_grants.py``). ``_check_and_publish`` has those of each single use. The first step that returns
+a refusal ends the acquisition.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class LeaseAcquirer:
                 return denied
             if waiter.below is not None:
                 await lun_lock.aclose()  # the rest concerns only its volume, and may be slow
-            return self._add_reader_hint(need, await self._prepare_use(waiter, end_ns))
+            return self._add_reader_hint(need, await self._check_and_publish(waiter, end_ns))
 
     def _is_still_valid(self, grant: Granted | None) -> bool:
         """Return True if a grant that another use has obtained for this one is unchanged."""
@@ -244,7 +244,7 @@ class LeaseAcquirer:
             each.grant, each.new = part, new & each.need.resources
         return None
 
-    async def _prepare_use(self, waiter: GrantWaiter, end_ns: int) -> Granted | Denied:
+    async def _check_and_publish(self, waiter: GrantWaiter, end_ns: int) -> Granted | Denied:
         """Make the disks of a grant ready for one use, or return why it cannot begin."""
         need, outcome = waiter.need, waiter.grant
         assert outcome is not None, "it has a grant, or was refused"
