@@ -54,7 +54,10 @@ def _describe_freed_leases(who: Mapping[str, object], node: str, boot_id: str) -
 
 
 def _describe_last_contact(client: ControlClient, node: str, boot_id: str) -> str:
-    answer = client.ask("node-list")
+    try:
+        answer = client.ask("node-list")
+    except EnforcerError:  # a slow store must not hold up a failover for this line
+        return "When it was last heard is not known."
     named = [each for each in mappings(answer, "nodes") if each.get("node") == node]
     records = [each for each in named if _is_boot(each, node, boot_id) or boot_id.startswith(UNREPORTED)]
     if any(each.get("live") is True for each in records):

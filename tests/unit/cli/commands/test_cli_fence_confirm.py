@@ -71,9 +71,11 @@ def test_any_advice_keeps_its_commands_each_below_a_warning(parts: list[str]) ->
     )
 
 
-def typed(daemon: Daemon, answer: bytes, *flags: str, terminal: str = "in out") -> tuple[int, str]:
+def typed(
+    daemon: Daemon, answer: bytes, *flags: str, terminal: str = "in out", nodes: object = NODES
+) -> tuple[int, str]:
     """Run the command on a terminal. An empty answer is Ctrl-C."""
-    daemon.replies = {"who": WHO, "node-list": NODES}
+    daemon.replies = {"who": WHO, "node-list": nodes}
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "enforcer.cli.main", "--socket", str(daemon.path), *COMMAND.split()[1:], *flags]
     stdin, stdout = (theirs if end in terminal.split() else subprocess.DEVNULL for end in ("in", "out"))
@@ -102,6 +104,12 @@ def test_on_a_terminal_it_shows_what_it_frees_and_asks(daemon: Daemon, answer: b
     assert (code, confirmed(daemon)) == (status, status == 0)
     assert "wwn-0x5000c500aa/p1" in shown and "last heard at 2026-11-21 09:58:00" in shown
     assert "Traceback" not in shown
+
+
+def test_it_still_asks_if_the_list_of_nodes_cannot_be_read(daemon: Daemon) -> None:
+    code, shown = typed(daemon, b"yes\n", nodes={"ok": False, "error": "the store did not answer"})
+    assert (code, confirmed(daemon)) == (0, True)
+    assert "When it was last heard is not known." in shown
 
 
 @pytest.mark.parametrize(("flags", "terminal"), [("--yes", "in out"), ("--json", "in out"), ("", "in"), ("", "out")])
