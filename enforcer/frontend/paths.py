@@ -11,6 +11,7 @@ from enforcer.model.default_paths import AUDIT_LOG, CONTROL_SOCKET, SETTINGS_FIL
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
     from pathlib import Path
+    from typing import TypeGuard
 
 
 def control_socket(config: str | Path | None = None) -> str:
@@ -34,10 +35,20 @@ def audit_log() -> str:
 
 
 def directories(config: str | Path | None = None) -> dict[str, str] | None:
-    """Read only [paths], so that an error elsewhere hides no running daemon.
+    """Return the single directories of [paths], or None if the file cannot be read."""
+    if (table := _paths_table(config)) is None:
+        return None
+    return {key: path for key, path in table.items() if _is_path(path)}
 
-    It returns None if the file cannot be read.
-    """
+
+def policy_dirs() -> list[str]:
+    """Return the directories of the policy, or none if the settings name none or cannot be read."""
+    stated = (_paths_table(None) or {}).get("policy_dirs")
+    return [path for path in stated if _is_path(path)] if isinstance(stated, list) else []
+
+
+def _paths_table(config: str | Path | None) -> dict[str, object] | None:
+    """Read only [paths], so that an error elsewhere hides no running daemon."""
     from enforcer.policy.document import parse_bytes, read_bytes
 
     file = str(config or SETTINGS_FILE)
@@ -45,8 +56,11 @@ def directories(config: str | Path | None = None) -> dict[str, str] | None:
     if content is None or (document := parse_bytes(content, file)).problems:
         return None
     table = document.data.get("paths")
-    stated = table.items() if isinstance(table, dict) else ()
-    return {key: path for key, path in stated if isinstance(path, str) and path.startswith("/") and path.isprintable()}
+    return table if isinstance(table, dict) else {}
+
+
+def _is_path(value: object) -> TypeGuard[str]:
+    return isinstance(value, str) and value.startswith("/") and value.isprintable()
 
 
 def _relocated(default_path: str, directory: str | None) -> str:

@@ -18,6 +18,7 @@ from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.viewer import log_selection, records
 from enforcer.cli.viewer.mount_points import MountPointFiller
 from enforcer.cli.views import record_text
+from enforcer.frontend import paths
 from enforcer.frontend.output import Output
 from enforcer.linux.presence import exists
 from enforcer.util.errors import EnforcerError, Exit
@@ -101,9 +102,8 @@ def _rule_place(record: AuditRecord) -> str:
     if not record.rule:
         return ""
     with contextlib.suppress(ImportError, EnforcerError, OSError):
-        from enforcer import settings
-        from enforcer.policy.parse import load
+        from enforcer.policy.parse import DIRECTORIES, load
 
-        rule = load(settings.load(fencing=False).paths.policy_dirs).rule(record.rule)
+        rule = load(paths.policy_dirs() or DIRECTORIES).rule(record.rule)
         return f"now at {rule.file}:{rule.line}" if rule else "which is no longer in the policy files"
     return ""
