@@ -200,6 +200,8 @@ def test_a_command_answers_as_it_did(version: Version, command: str) -> None:
 def test_a_command_understands_the_released_daemon(version: Version, command: str, tmp_path: Path) -> None:
     """Whoever updates a node has both for a while."""
     before, heard = version.replies[command], []
+    if command.startswith("status --cluster"):  # it first asked for the status, only to detect an older daemon
+        before = before | {"talk": [talk for talk in before["talk"] if talk["request"]["verb"] != "status"]}
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "control.sock"))
         listener.listen()
