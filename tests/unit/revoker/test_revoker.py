@@ -171,7 +171,7 @@ def test_filesystems_that_hang_do_not_keep_the_disks(machine: Machine, monkeypat
     assert machine.state("sda") == "deleted" and not machine.resets
 
 
-@pytest.mark.parametrize("where", ["reachable", "shut_down"])
+@pytest.mark.parametrize("where", ["reachable_mounts", "shut_down"])
 def test_it_gives_signs_of_life_while_filesystems_hang(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:

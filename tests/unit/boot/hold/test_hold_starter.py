@@ -46,9 +46,9 @@ class Boot(Host):
 
     def pause(self, _why):
         self.now_s += 10
-        self.later.pop(self.now_s, self.keep)()
+        self.later.pop(self.now_s, self.keep_alive)()
 
-    def keep(self):
+    def keep_alive(self):
         pass
 
     def until_ready(self):

@@ -163,7 +163,7 @@ def test_only_the_disks_whose_label_names_the_root_pool_are_the_systems_own(two_
     disks = LabDisks(two_disks.root)
     disks.write(DevNum(8, 0), ZFS_LIST_AT, zfs_label(7))
     disks.write(DevNum(8, 16), ZFS_LIST_AT, zfs_label(8))
-    disks.zfs = SimpleNamespace(all=lambda: {b"tank": ZfsConfig(TANK, tuple(numbers))})
+    disks.zfs = SimpleNamespace(configs=lambda: {b"tank": ZfsConfig(TANK, tuple(numbers))})
     monkeypatch.setattr("enforcer.storage.identity.system.filesystem_of", lambda _: DevNum(0, 44))
     two_disks.mountinfo("22 1 0:44 / / rw - zfs tank/ROOT/debian rw\n")
     search = CachedSystemSearch(two_disks.ids(), disks=disks)
