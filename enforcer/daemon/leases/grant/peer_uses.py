@@ -104,13 +104,11 @@ class PeerUses:
             return
         known = self._parsed
         self._parsed = {id(x.luns): known[id(x.luns)] if id(x.luns) in known else uses_in(x.luns) for x in records}
-        self._too_old = {
-            id(x.luns): version
-            for x in records
-            if (version := self._too_old.get(id(x.luns)) if id(x.luns) in known else too_old_version(x.luns))
-        }
+        changed = [x for x in records if id(x.luns) not in known]
+        self._too_old = {key: version for key, version in self._too_old.items() if key in self._parsed}
+        self._too_old |= {id(x.luns): version for x in changed if (version := too_old_version(x.luns))}
         self._records = records
-        self._moved = self._moved_luns(x for x in records if self._moved or id(x.luns) not in known)
+        self._moved = self._moved_luns(records if self._moved else changed)
         self._listed = frozenset[str]().union(*[x.luns for x in records if x.holder == self._me])
         self._by_lun = {}
         for use in self._uses_of(records):
@@ -163,9 +161,10 @@ class PeerUses:
         """
         own = {self._me.boot_id, *(self._me.after or ())}
         live = {x.holder.boot_id for x in records if x.live}
+        may_have_uses = [x for x in records if id(x.luns) not in self._parsed or self._parsed[id(x.luns)]]
         return [
             _PeerUse(x.holder, x.holder.boot_id in live, *use)
-            for x in records
+            for x in may_have_uses
             if x.holder.node != self._me.node and x.holder.boot_id not in own
             for use in (self._parsed[id(x.luns)] if id(x.luns) in self._parsed else uses_in(x.luns))
         ]
