@@ -15,14 +15,14 @@ from tools.simulation.storage import Lun
 LUNS = 3
 MAY_GROW = {
     # The last grant of each LUN, as the store has it. A missing one would mean a restored store.
-    *("_Kind._found", "_Kind._pairs", "Freshness._known", "Holdings._highest"),
+    *("_RecordDecoder._found", "_RecordDecoder._pairs", "CacheInvalidator._last_tokens", "Holdings._highest_tokens"),
     # Another node has listed the LUN, so it never counts as private.
-    *("LocalLeases._reported", "Claimant._now", "ClaimFile._written", "ClaimFile.may_have"),
+    *("LocalLeases._reported", "DiskClaimer._claims", "ClaimFile._written", "ClaimFile.maybe_on_disk"),
     # This boot has reserved it.
-    *("ReservedLuns._over", "KeyNotes._written"),
-    *("Signs.found", "Claimant._settled_for"),  # the next look replaces them
+    *("ReservedLuns._recorded", "KeyNotes._written"),
+    *("MobilityScanner.found", "DiskClaimer._settled_for"),  # the next scan replaces them
     # These have a limit, which so few LUNs do not reach.
-    *("DefaultWait._refused", "UnleasedWriters._before"),
+    *("DefaultWait._refused", "UnleasedWriters._history"),
 }
 
 
@@ -64,6 +64,7 @@ def test_the_daemon_forgets_a_lun_that_has_gone(monkeypatch):
 
     def story(site):
         before = come_and_go(site, range(10, 10 + LUNS))
+        assert MAY_GROW.issubset(before), MAY_GROW.difference(before)
         grown = come_and_go(site, range(20, 20 + LUNS)) - before
         leaks = {name: more for name, more in grown.items() if more >= LUNS and name not in MAY_GROW}
         assert not leaks, str(leaks)
