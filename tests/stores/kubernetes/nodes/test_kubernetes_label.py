@@ -47,6 +47,7 @@ def labels(c):
 
 def register(c, **more):
     c.admin("POST", "/api/v1/nodes", {"metadata": {"name": "node-1", "labels": {"zone": "a", **more}}})
+    c.register("node-1", "boot-of-node-1")  # a daemon labels only the Node that reports its boot
 
 
 def test_the_label_follows_the_mode_of_the_policy(kubernetes):
