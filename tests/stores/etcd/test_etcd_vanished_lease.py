@@ -14,6 +14,7 @@ import pytest
 from lab_asking import play
 
 from enforcer import settings
+from enforcer.audit.journal import Journal
 from enforcer.daemon.assembly import assemble
 from enforcer.daemon.base.tasks import DaemonTasks
 from enforcer.daemon.reconcile.reconcile import Reconciler
@@ -59,7 +60,8 @@ class Daemon:
         gate = AskingGate()
         gate.tables.deadline.put(0, abi.DeadlineEntry(deadline_ns=session.deadline_ns))
         disks = Disks(where / "root")
-        start = StartOptions(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
+        chosen, journal = settings.load(where / "enforcer.toml"), Journal(where / "no-journal")
+        start = StartOptions(chosen, pinned=False, root=disks.root, disks=disks, journal=journal)
         found = asyncio.get_running_loop().create_future()
 
         async def stand_still(reconciler):
@@ -77,7 +79,6 @@ class Daemon:
 @pytest.mark.parametrize("taken", [False, True])
 def test_two_rounds_get_the_lease_back_or_raise_the_alarm_on_both_nodes(etcd_cluster, tmp_path, monkeypatch, taken):
     monkeypatch.setattr(joining, "ROUND_S", 0.0)
-    monkeypatch.setattr("enforcer.daemon.reporting.recorder.Journal", lambda: None)
     etcd_cluster.cluster = os.urandom(8).hex()
 
     async def scenario(c):
