@@ -20,7 +20,8 @@ class Daemon:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._listener.bind(str(path))
         self._listener.listen()
-        threading.Thread(target=self._serve, daemon=True).start()
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
 
     def _serve(self) -> None:
         while True:
@@ -36,4 +37,9 @@ class Daemon:
                 peer.sendall(self.raw if self.raw is not None else json.dumps(reply).encode() + b"\n")
 
     def close(self) -> None:
+        """End the thread first. If it waited on, it could answer for the next socket that gets this descriptor."""
+        if self._listener.fileno() < 0:
+            return
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._thread.join()
         self._listener.close()
