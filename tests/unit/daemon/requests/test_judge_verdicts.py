@@ -6,14 +6,18 @@ from __future__ import annotations
 import asyncio
 import errno
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
+import lab_court
 import pytest
 from lab_court import BROKEN, LATE, LOCAL, MISTAKE, ONLY_SWAP, TABLE, Court, entry, mount, refuses
 from lab_marks import mmp
 from lab_node import OTHER, PART, SAN, SECOND, B, disk, run
 from lab_waiting import in_vain
 
+from enforcer.daemon.judging import deadline_judge
+from enforcer.daemon.requests import default_wait
 from enforcer.daemon.requests.request import AskEntry
 from enforcer.daemon.requests.stages import agreement_stage as module
 from enforcer.daemon.requests.stages import self_test
@@ -199,8 +203,18 @@ def test_waiting_ends(court: Court, monkeypatch: pytest.MonkeyPatch, wait_s: flo
     monkeypatch.setattr(module, "POLL_S", 0.02)
     court.rules(replace(SAN, wait_s=wait_s), deadline_s=deadline_s)
     court.node.store.hold(B)
-    began = boot_ns()
-    assert refuses(court.judge(entry())[1]) and boot_ns() - began < 1e9
+    began, pauses = boot_ns(), list[float]()
+
+    async def pause(seconds: float) -> None:
+        pauses.append(max(seconds, 0))
+        await asyncio.sleep(0)
+
+    # Only the request's own pauses move its clock, so a slow machine does not count as waiting.
+    for user in (default_wait, module):
+        monkeypatch.setattr(user, "asyncio", SimpleNamespace(sleep=pause))
+    for user in (lab_court, deadline_judge, default_wait, module):
+        monkeypatch.setattr(user, "boot_ns", lambda: began + round(sum(pauses) * 1e9))
+    assert refuses(court.judge(entry())[1]) and sum(pauses) <= min(wait_s, deadline_s)
 
 
 @pytest.mark.parametrize("told", [mount(), mount(op=Op.SB_ALLOC), entry()])
