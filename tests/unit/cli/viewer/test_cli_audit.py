@@ -112,18 +112,7 @@ def test_a_log_may_be_empty_torn_or_damaged_and_have_any_neighbour(
 
 
 def test_audit_follows_the_file_without_a_daemon(log: Path) -> None:
-    command = [
-        sys.executable,
-        "-m",
-        "enforcer.cli.main",
-        "audit",
-        "--json",
-        "-f",
-        "-n",
-        "1",
-        "--file",
-        str(log),
-    ]
+    command = enforcer(log, "audit", "--json", "-f", "-n", "1")
     child = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert child.stdout is not None
     try:
@@ -143,7 +132,9 @@ def test_audit_follows_the_file_without_a_daemon(log: Path) -> None:
 
 
 def enforcer(log: Path, *arguments: str) -> list[str]:
-    return [sys.executable, "-m", "enforcer.cli.main", *arguments, "--file", str(log)]
+    """Start it as its installed script does. Under ``-m``, Python dies of a caught Ctrl-C that has passed an exec()."""
+    script = "import sys; from enforcer.cli.main import main; sys.exit(main())"
+    return [sys.executable, "-c", script, *arguments, "--file", str(log)]
 
 
 @pytest.mark.thorough
