@@ -20,11 +20,9 @@ import asyncio
 import contextlib
 import errno
 import functools
-import math
-import os
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from itertools import product, starmap
 from shlex import quote
 from typing import Any
@@ -32,6 +30,16 @@ from typing import Any
 from enforcer.daemon.checks.clean_releases import CleanReleases
 from enforcer.daemon.checks.mark_exemptions import ORDINARY_CALLER, MarkCaller, MarkExemptions, MarkKey, mark_key
 from enforcer.daemon.checks.mark_owners import EVICTED, NamedSilences, OwnerFacts, latest_by_name
+from enforcer.daemon.checks.mark_scan import (
+    UNREADABLE,
+    MarkRefusal,
+    MarksByDevice,
+    MarkScan,
+    collect_marks,
+    each_mark,
+    remedy_for,
+    too_early_objection,
+)
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.gone_luns import GoneLuns
 from enforcer.daemon.devices.peers.copies import with_copy_remedy
@@ -61,39 +69,11 @@ _RELEASE_POLL_S = 0.25
 _ANSWER_RESERVE_S = 2.0  # of the caller's time, when it waits for that
 _CLEARED_S = 600.0  # the owner of a cleared mark may come back
 _AFTER_THE_SCAN = "if a program on this node uses the disk, try again when the scan of all processes has ended"
-UNREADABLE = "unreadable"  # stands in for the layer
 
 _UNOPENABLE = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
 #: What others hold of one LUN.
 OthersLeasesOnLun = Mapping[ResourceId, HeldLease]
-#: Device, so that one mark on two disks stays two -> its marks.
-MarksByDevice = dict[Device, tuple[Mark, ...]]
-
-
-class _MarkRefusal(Exception):
-    def __init__(self, device: Device, objection: MarkObjection) -> None:
-        self.device, self.objection = device, objection
-
-    def denied(self) -> Denied:
-        objection = self.objection
-        return Denied(
-            LeaseStatus.UNKNOWN,
-            f"{self.device.name}: {objection.sentence}",
-            remedy=objection.remedy,
-            veto=objection.layer,
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class MarkScan:
-    """One scan of the disks of a use for marks, with the reads that perform it."""
-
-    media: list[list[Device]]  # each by all its paths
-    local_identity: Callable[[], LocalNames]
-    questions: list[DiskQuery]
-    read_s: dict[DevNum, float] = field(default_factory=dict)  # monotonic clock, when each medium was read
-    starts: dict[DevNum, bytes] = field(default_factory=dict)  # the first bytes of the paths that were read
 
 
 class MarkChecker:
@@ -200,20 +180,20 @@ class MarkChecker:
             if not answers or scan.media != self._media(wanted):  # another partition table was on the disk
                 scan = self.plan_scan(wanted)
                 answers = await self._disks.ask_batch(scan.questions, in_order=0)
-            before = _collect_marks(
+            before = collect_marks(
                 scan, await self._reread_stale(scan, await self._retry_until_ready(scan, answers)), ignored_layers
             )
             if denied := self._deny_if_gone(wanted, scan):
                 return denied
             if not any(before.values()):
                 return None
-            for device, mark in _each_mark(before):
+            for device, mark in each_mark(before):
                 self._still_at_s(device, mark)  # the time for the store's answers counts too
             facts = await self._wait_for_releases(before, await self._gather_exemptions(wanted, scan, before, caller))
             self._raise_unless_exempt(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
                 await self._watch(scan, before, facts, ignored_layers, facts.owners.own if beside_own else ())
-        except _MarkRefusal as refused:
+        except MarkRefusal as refused:
             return refused.denied()
         return self._deny_if_gone(wanted, scan)
 
@@ -239,19 +219,19 @@ class MarkChecker:
         ignored_layers: Collection[str],
         own: Collection[str],
     ) -> None:
-        """Reread until no mark can have a live owner, except a use on this node. Raises _MarkRefusal."""
+        """Reread until no mark can have a live owner, except a use on this node. Raises MarkRefusal."""
         pause_s = WATCH_S
         while pause_s > 0:
             await asyncio.sleep(pause_s)
             asked_s = time.monotonic()
             answers = await self._disks.ask_batch(scan.questions, in_order=0)
-            after = _collect_marks(scan, await self._retry_until_ready(scan, answers), ignored_layers)
+            after = collect_marks(scan, await self._retry_until_ready(scan, answers), ignored_layers)
             self._raise_unless_exempt(after, facts)
             read_s = time.monotonic()
             for device, found in after.items():
                 for objection in marks.objections_for_changes(before.get(device, ()), found):
                     if objection.owner not in own:
-                        raise _MarkRefusal(device, objection)
+                        raise MarkRefusal(device, objection)
                     await self._require_local_writer(device, objection)
             pause_s = min(
                 WATCH_S, self._remaining_watch_s(after, facts, asked_s, within_s=remaining_s() - _LAST_READ_S)
@@ -260,7 +240,7 @@ class MarkChecker:
                 pause_s = max(pause_s, _LAST_READ_S)  # the other marks have grown old during a scan
 
     async def _require_local_writer(self, device: Device, objection: MarkObjection) -> None:
-        """Raise _MarkRefusal unless a use on this node explains a mark with its name.
+        """Raise MarkRefusal unless a use on this node explains a mark with its name.
 
         A clone may have that name too.
         """
@@ -270,21 +250,21 @@ class MarkChecker:
             return
         if self._devices.uses.first_scan_pending and self._devices.uses.has_uncounted_use(met):
             objection = replace(objection, remedy=_AFTER_THE_SCAN)
-        raise _MarkRefusal(device, objection)
+        raise MarkRefusal(device, objection)
 
     def _remaining_watch_s(
         self, device_marks: MarksByDevice, facts: MarkExemptions, asked_s: float, *, within_s: float
     ) -> float:
         """Record the marks that no fact exempts, and return how much longer they must stand still.
 
-        ``asked_s`` is when the scan started. Raises _MarkRefusal if they need more than ``within_s``.
+        ``asked_s`` is when the scan started. Raises MarkRefusal if they need more than ``within_s``.
         """
         max_s = 0.0
-        for device, mark in _each_mark(device_marks):
+        for device, mark in each_mark(device_marks):
             if mark.still_s and not facts.is_exempt(device, mark):
                 missing_s = self._still_at_s(device, mark) - asked_s
                 if missing_s > max(0.0, within_s):
-                    raise _MarkRefusal(device, _too_early_objection(mark, missing_s))
+                    raise MarkRefusal(device, too_early_objection(mark, missing_s))
                 max_s = max(max_s, missing_s)
         return max_s
 
@@ -335,7 +315,7 @@ class MarkChecker:
         asked_s = time.monotonic()
         try:
             with own_timeouts():  # the eviction goes on without an answer
-                seen = _collect_marks(scan, await self._disks.ask_batch(scan.questions, in_order=0), ignored_layers)
+                seen = collect_marks(scan, await self._disks.ask_batch(scan.questions, in_order=0), ignored_layers)
             if any(seen.values()):
                 evicted = [
                     (name, SilenceFact(time.time(), EVICTED)) for held in holders for name in _holder_names(held)
@@ -347,7 +327,7 @@ class MarkChecker:
                     x: tuple(m for m in found if not facts.is_exempt_when_still(x, m)) for x, found in seen.items()
                 }
                 self._remaining_watch_s(copied, facts, asked_s, within_s=0.0)  # the eviction needs the caller's time
-        except _MarkRefusal as refused:
+        except MarkRefusal as refused:
             return None if refused.objection.layer == UNREADABLE else refused.denied()
         return None
 
@@ -360,11 +340,11 @@ class MarkChecker:
         scan, asked_s = self.plan_scan(resources), time.monotonic()
         try:
             answers = await self._disks.ask_batch(scan.questions, in_order=0)
-            seen = _collect_marks(scan, answers, {reservation.LAYER, recovery.LAYER})
-        except _MarkRefusal as refused:
+            seen = collect_marks(scan, answers, {reservation.LAYER, recovery.LAYER})
+        except MarkRefusal as refused:
             raise EnforcerError(refused.denied().reason, hint=refused.objection.remedy) from None
         own = MarkOwners((await asyncio.to_thread(scan.local_identity)).names)
-        found = [(device, mark) for device, mark in _each_mark(seen) if not own.excuses(mark)]
+        found = [(device, mark) for device, mark in each_mark(seen) if not own.excuses(mark)]
         missing_s = max([0.0, *(self._still_at_s(device, mark) - asked_s for device, mark in found if mark.still_s)])
         if not missing_s:
             self._cleared_until_s |= {mark_key(device, mark): asked_s + _CLEARED_S for device, mark in found}
@@ -392,23 +372,23 @@ class MarkChecker:
         facts = MarkExemptions(
             MarkOwners(own, latest_by_name([*released, *evicting])), caller, scan.media, set(self._cleared_until_s)
         )
-        if all(facts.is_exempt(device, mark) for device, mark in _each_mark(seen)):
+        if all(facts.is_exempt(device, mark) for device, mark in each_mark(seen)):
             return facts
         peers = await self._owner_facts.peers()
-        disks = {resource for device, _ in _each_mark(seen) for resource in device.resources}
+        disks = {resource for device, _ in each_mark(seen) for resource in device.resources}
         silent = await self._owner_facts.silences(wanted, disks, peers, released, evicting)
         return await self._with_leases(seen, replace(facts, owners=MarkOwners(own, silent), peers=peers, marked=seen))
 
     async def _with_leases(self, seen: MarksByDevice, facts: MarkExemptions) -> MarkExemptions:
         """Read the leases on the disks that have a system ID."""
-        luns = {r.lun for device, mark in _each_mark(seen) if mark.layer == lvm.LAYER for r in device.resources}
+        luns = {r.lun for device, mark in each_mark(seen) if mark.layer == lvm.LAYER for r in device.resources}
         return replace(facts, leases=await self._owner_facts.leases(luns))
 
     async def _wait_for_releases(self, seen: MarksByDevice, facts: MarkExemptions) -> MarkExemptions:
         """Wait a moment for the owner of a system ID. It may have stopped the group just now."""
         end_s = time.monotonic() + _RELEASE_S
         while time.monotonic() < end_s and remaining_s() > _ANSWER_RESERVE_S:
-            if not any(facts.is_exempt_after_release(device, mark) for device, mark in _each_mark(seen)):
+            if not any(facts.is_exempt_after_release(device, mark) for device, mark in each_mark(seen)):
                 break
             await during(("the release of the volume group by its owner", None), asyncio.sleep(_RELEASE_POLL_S))
             if any(peer.unleased for peer in facts.peers):
@@ -417,17 +397,17 @@ class MarkChecker:
         return facts
 
     def _raise_unless_exempt(self, device_marks: MarksByDevice, facts: MarkExemptions) -> None:
-        for device, mark in _each_mark(device_marks):
+        for device, mark in each_mark(device_marks):
             if facts.is_exempt(device, mark) or facts.is_exempt_when_still(device, mark):
                 continue
             (objection,) = marks.objections((mark,), facts.owners)
             if not mark.excusable:  # a reservation belongs to the LUN itself, and is not copied
-                raise _MarkRefusal(device, objection)
+                raise MarkRefusal(device, objection)
             if not self.are_copies(device.resources):
                 reason = facts.reason_not_exempt(device, mark)
                 message = f"{mark.description}, and {reason}" if reason else objection.sentence
-                raise _MarkRefusal(
-                    device, replace(objection, sentence=message, remedy=with_copy_remedy(_remedy(device, mark)))
+                raise MarkRefusal(
+                    device, replace(objection, sentence=message, remedy=with_copy_remedy(remedy_for(device, mark)))
                 )
 
     def are_copies(self, resources: Collection[ResourceId]) -> bool:
@@ -493,46 +473,6 @@ class MarkChecker:
         return None
 
 
-def _collect_marks(scan: MarkScan, answers: Sequence[Any], ignored_layers: Collection[str]) -> MarksByDevice:
-    """Collect the marks from the results of a scan. Raises _MarkRefusal if a disk could not be read."""
-    found: MarksByDevice = {}
-    for paths, answer in zip(scan.media, answers, strict=True):
-        if isinstance(answer, TimeoutError):
-            raise _MarkRefusal(paths[0], _unreadable_objection("no answer in time"))
-        if isinstance(answer, OSError):
-            raise _MarkRefusal(paths[0], _unreadable_objection(answer.strerror or os.strerror(answer.errno or 0)))
-        if isinstance(answer, Exception):
-            raise answer
-        device, marks_there = answer
-        found[device] = tuple(mark for mark in marks_there if mark.layer not in ignored_layers)
-    return found
-
-
 def _holder_names(held: HeldLease) -> set[str]:
     """The names that a holder may have in a mark. ext4 writes the host name."""
     return {held.lease.holder.node, held.lease.facts.get(HOST, held.lease.holder.node)}
-
-
-def _each_mark(device_marks: MarksByDevice) -> Iterator[tuple[Device, Mark]]:
-    return ((device, mark) for device, found in device_marks.items() for mark in found)
-
-
-def _remedy(device: Device, mark: Mark) -> str:
-    """Return the mark's remedy, extended by the one that needs nothing from its owner."""
-    if mark.layer == recovery.LAYER:
-        return mark.remedy  # it names that already
-    return f"{mark.remedy}; if that machine is off for certain: enforcer veto clear {device.path}"
-
-
-def _too_early_objection(mark: Mark, missing_s: float) -> MarkObjection:
-    reason = f"it must stay unchanged for {mark.still_s:g} s, and this caller cannot wait so long"
-    remedy = f"try again in {math.ceil(missing_s)} s; if this refusal comes again, the mark is still being written"
-    return MarkObjection(mark.layer, f"{mark.description}; {reason}", mark.owner or "", remedy)
-
-
-def _unreadable_objection(reason: str) -> MarkObjection:
-    return MarkObjection(
-        UNREADABLE,
-        f"its contents cannot be read ({reason}), so a mark of another node cannot be ruled out",
-        remedy="see the kernel's log for the disk",
-    )

@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 
 from enforcer.daemon.checks.caches import CacheInvalidator, DeviceLayers, layer_of
 from enforcer.daemon.checks.grant_reads import GrantReads
-from enforcer.daemon.checks.marks import MarkChecker, MarkScan
+from enforcer.daemon.checks.mark_scan import MarkScan
+from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.checks.partitions import Misplaced
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.leases.grant.lease_need import LeaseNeed

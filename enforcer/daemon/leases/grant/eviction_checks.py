@@ -12,7 +12,7 @@ from dataclasses import replace
 from enforcer.daemon.checks.grant_reads import GrantReads
 from enforcer.daemon.checks.marks import MarkChecker
 from enforcer.daemon.leases.grant.sharing import LeaseTerms
-from enforcer.daemon.reservations.lease_reservations import not_evicted
+from enforcer.daemon.reservations.refusals import not_evicted
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Denied, Liveness
 
