@@ -14,8 +14,7 @@ It comes too late for a sleep that has begun, so no promise is made during one, 
 
 If the file cannot be written, it promises too much until it can. That delays only a lease which the file lacks.
 
-No cut is promised for a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all
-others of its controllers with it, so these must be guarded too.
+``cut_checks.py`` decides for which disks a cut can be promised.
 """
 
 from __future__ import annotations
@@ -29,11 +28,10 @@ from pathlib import Path
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.guard_leases import GuardLeaseState, most_specific
-from enforcer.daemon.devices.known import KnownDevice
+from enforcer.daemon.leases.cut_checks import CutChecks, is_path_or_map
 from enforcer.daemon.leases.holdings import OwnLease
 from enforcer.daemon.leases.ledger import PromiseNotWrittenError
 from enforcer.daemon.leases.store_health import StoreHealth
-from enforcer.linux import nvme_sysfs
 from enforcer.linux.files import disk_space
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
@@ -49,14 +47,12 @@ from enforcer.node.run_files import (
     promise_text,
     read_armed,
     read_deadline,
-    read_heartbeat,
     read_promises,
     read_resets,
     revoker_problem,
     write_promise_texts,
 )
 from enforcer.storage import sysfs
-from enforcer.storage.identity.system import SWAP
 from enforcer.util.clock import boot_ns
 from enforcer.util.index import GroupIndex
 
@@ -90,7 +86,8 @@ class Promises:
         write there already. ``members``: the other disks of the arrays and pools that run on these.
         """
         self._members = members
-        self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
+        self._devices, self._run_dir, self._store = devices, run_dir, store
+        self._cut_checks = CutChecks(devices, run_dir, root, self._is_leased)
         self._reserved = reserved
         self._used = used
         self._armed: dict[ResourceId, Guarantee] = {}  # in use, and the store may have a lease with this promise
@@ -119,7 +116,9 @@ class Promises:
             return GuaranteeOffer(Guarantee.NONE, "a rule only audits what lies on it")
         if self._reserved(resources):
             return GuaranteeOffer(Guarantee.RESERVATION)
-        ready = CutReadiness(revoker_problem(self._run_dir), self._uncuttable_reason({r.lun for r in resources}))
+        ready = CutReadiness(
+            revoker_problem(self._run_dir), self._cut_checks.uncuttable_reason({r.lun for r in resources})
+        )
         tiers = read_tiers(self._run_dir)
         found = current_offer(self._run_dir, ready)
         falls_short = found.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses
@@ -195,7 +194,9 @@ class Promises:
 
     def _is_active_member(self, member: ResourceId) -> bool:
         """Return True if a member is in use, and has a disk left."""
-        return self._used(member) and any(self._disk_exists(disk.name) for disk in self._paths_and_maps(member.lun))
+        return self._used(member) and any(
+            self._cut_checks.disk_exists(disk.name) for disk in self._cut_checks.paths_and_maps(member.lun)
+        )
 
     def _inherit(self) -> None:
         """Keep what an earlier daemon has armed, because its grant can still reach the store. Raises OSError."""
@@ -254,7 +255,9 @@ class Promises:
         revoker = revoker_problem(self._run_dir)
         enforced = (luns for luns in grants if not any(map(self._devices.is_audited, luns)))
         offers = {
-            luns: current_offer(self._run_dir, CutReadiness(revoker, self._uncuttable_reason(luns))).guarantee
+            luns: current_offer(
+                self._run_dir, CutReadiness(revoker, self._cut_checks.uncuttable_reason(luns))
+            ).guarantee
             for luns in enforced
         }
         return {luns: guarantee for luns, guarantee in offers.items() if guarantee is not Guarantee.NONE}
@@ -375,7 +378,7 @@ class Promises:
 
     def _update_devices(self, new: Collection[DevNum] | None) -> None:
         """Publish changed devices. ``new``: only these were added; None if more has happened."""
-        if new is None or self._written is None or any(_is_path_or_map(self._devices.known[dev].device) for dev in new):
+        if new is None or self._written is None or any(is_path_or_map(self._devices.known[dev].device) for dev in new):
             self._update(None)
             return
         for dev in new:
@@ -403,89 +406,10 @@ class Promises:
         if known is None or not mine:
             self._promises.pop(dev, None)
             return
-        disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._paths_and_maps(lun))
+        disks = dict.fromkeys(
+            disk.name for lun in sorted({r.lun for r in mine}) for disk in self._cut_checks.paths_and_maps(lun)
+        )
         self._promises[dev] = promise_text(Promise(str(dev), known.device.name, tuple(map(str, mine)), tuple(disks)))
-
-    def _paths_and_maps(self, lun: str) -> list[Device]:
-        """List the bottom devices of a LUN, and its multipath maps."""
-        return [device for device in self._devices.non_volumes_on(lun) if _is_path_or_map(device)]
-
-    def _uncuttable_reason(self, luns: Iterable[str]) -> str:
-        """Return why these LUNs cannot all be cut, in one clause, or ""."""
-        for lun in sorted(luns):
-            # a deleted disk is known until its last close
-            disks = [disk for disk in self._paths_and_maps(lun) if _is_map(disk) or self._disk_exists(disk.name)]
-            if all(map(_is_map, disks)):
-                return f"no disk of {lun} is known"
-            for disk in disks:
-                if reason := self._cut_blocker(disk):
-                    return f"{disk.name} {reason}"
-        return ""
-
-    def _cut_blocker(self, disk: Device) -> str:
-        """Return why one path or map of a LUN cannot be cut, or ""."""
-        if not _is_map(disk) and not nvme_sysfs.is_namespace(disk.name):
-            return self._system_use(disk) if self._is_scsi(disk.name) else "is not a SCSI disk, and cannot be cut"
-        beat = read_heartbeat(self._run_dir)
-        if beat is None or not beat.removes:
-            kind = "a multipath map" if _is_map(disk) else "an NVMe namespace"
-            return f"is {kind}, which this older enforcer-revoker cannot cut"
-        try:
-            return self._system_use(disk) or ("" if _is_map(disk) else self._controller_blocker(disk.name))
-        except (OSError, sysfs.Unreadable) as error:
-            return f"has controllers that cannot be inspected: {error}"
-
-    def _controller_blocker(self, name: str) -> str:
-        """Return why the controllers of a namespace must not be deleted, or "".
-
-        Raises OSError, Unreadable.
-        """
-        if not all(sysfs.exists(f"{each}/{nvme_sysfs.DELETE}") for each in nvme_sysfs.controllers(self._root, name)):
-            return "is not attached by a fabric, and cannot be cut"
-        for other in nvme_sysfs.neighbours(self._root, name):
-            dev = sysfs.read_dev(self._root / "sys/block" / other)
-            known = self._devices.known.get(dev) if dev is not None else None
-            if known is not None and (reason := self._system_use(known.device)):
-                return f"shares its controllers with {other}, which {reason}"
-            if known is None or not self._is_enforced(known):
-                return f"shares its controllers with {other}, which no rule enforces"
-        return ""
-
-    def _is_enforced(self, known: KnownDevice) -> bool:
-        """Return True if a rule enforces leases on the device.
-
-        Swap needs its own test: under a lease it counts as the system's, and so as unguarded.
-        """
-        guarded = known.guarding.guarded or known.device.system == SWAP
-        return guarded and not any(self._devices.is_audited(r.lun) for r in known.device.resources)
-
-    def _disk_exists(self, name: str) -> bool:
-        try:
-            return sysfs.exists(f"{self._root}/sys/block/{name}")
-        except sysfs.Unreadable:
-            return True
-
-    def _is_scsi(self, name: str) -> bool:
-        """Return True if the disk's state can be set (drivers/scsi/scsi_sysfs.c, store_state_field)."""
-        device = f"{self._root}/sys/block/{name}/device"
-        try:
-            return sysfs.real_path(f"{device}/subsystem").endswith("/scsi") and sysfs.exists(f"{device}/state")
-        except sysfs.Unreadable:
-            return False
-
-    def _system_use(self, disk: Device) -> str:
-        """Return which part of the system would be cut with a disk, or "".
-
-        Swap under a lease of ours is not the system's.
-        """
-        system_devices = self._devices.system_devices()
-        below = {dev for device in system_devices for dev in device.below}
-        for device in system_devices:
-            if disk.dev not in (device.dev, *device.below) or device.dev in below:
-                continue  # elsewhere, or named for the sake of what stands on it
-            if device.system != SWAP or not self._is_leased(device):
-                return device.system
-        return ""
 
     def _is_leased(self, device: Device) -> bool:
         return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)
@@ -502,12 +426,3 @@ def _read_armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
 
 def _relies_on_file(held: OwnLease) -> bool:
     return held.guard_state is GuardLeaseState.LIVE and held.lease.guarantee in SELF_FENCING
-
-
-def _is_path_or_map(device: Device) -> bool:
-    return not device.below or _is_map(device)
-
-
-def _is_map(device: Device) -> bool:
-    """Return True for a multipath map, but not for its paths, which are carriers too."""
-    return device.carrier and device.name.startswith("dm-")
