@@ -10,8 +10,9 @@ import asyncio
 from dataclasses import dataclass
 
 from enforcer.daemon.reservations.joining import DEPOSED, JoinGoal, JoinOutcome
-from enforcer.daemon.reservations.lease_reservations import Reservations, keys_hint
+from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import describe_error
+from enforcer.daemon.reservations.refusals import keys_hint
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.lease_names import is_name

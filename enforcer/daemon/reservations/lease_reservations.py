@@ -16,27 +16,28 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import cached_property, partial
-from shlex import quote
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.gone_luns import GoneLuns
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
-from enforcer.daemon.reservations import joining, leaving
+from enforcer.daemon.reservations import joining
 from enforcer.daemon.reservations.bystanders import BesideBystander, Bystanders
 from enforcer.daemon.reservations.configured import is_configured
 from enforcer.daemon.reservations.fitness import ReservationFitness, shut_out_by
 from enforcer.daemon.reservations.hidden_paths import Unreservable, luns_with_hidden_paths
-from enforcer.daemon.reservations.joining import DEPOSED, IN_USE, JoinGoal, JoinOutcome, JoinStep
+from enforcer.daemon.reservations.joining import IN_USE, JoinGoal, JoinOutcome, JoinStep
+from enforcer.daemon.reservations.leaving import lower_promises
 from enforcer.daemon.reservations.lun_ports import ABORT_S, LunPorts, describe_error
 from enforcer.daemon.reservations.map_paths import MapPaths
 from enforcer.daemon.reservations.membership import Membership
+from enforcer.daemon.reservations.refusals import deny_if_evicted, keys_hint, not_evicted
 from enforcer.daemon.reservations.withdrawal import withdraw
 from enforcer.daemon.usage.idle_check import CACHES_WAIT
 from enforcer.model import request_clock
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, LeaseStatus, Liveness
 from enforcer.model.reservations.reservation import ReservationReport
-from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
+from enforcer.model.reservations.roster import Boot, Roster, RosterRole, boot_of
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
@@ -47,14 +48,7 @@ from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"
-KEYS_HINT = "enforcer who DEVICE shows its keys"
-_LOCK_WAIT_S = 1.0  # for a check of the watch that is under way
 _UNNAMED = "[lost] reservation does not name it on this node"
-
-
-def not_evicted(denied: Denied, problem: str) -> Denied:
-    """Add to a refusal why its holder keeps the lease."""
-    return replace(denied, reason=f"{denied.reason}; it was not evicted: {problem}")
 
 
 class Reservations:
@@ -161,7 +155,7 @@ class Reservations:
         luns = {lun: self._is_configured(lun) for lun in sorted({r.lun for r in wanted})} if self.is_enabled else {}
         # A refusal for one half of a mirror must come before the other half is noted as unreserved.
         for lun, named in luns.items():
-            if (named or self._luns.may_be_ours(lun)) and (denied := await _deny_if_evicted(self.member(lun), in_use)):
+            if (named or self._luns.may_be_ours(lun)) and (denied := await deny_if_evicted(self.member(lun), in_use)):
                 return denied
         for lun, named in luns.items():
             self._bystander_uses.pop(lun, None)
@@ -431,7 +425,7 @@ class Reservations:
         else:
             self._record_problem(member.lun, step.reason, transient=isinstance(step, joining.BesideUnreserved))
         if member.role is not RosterRole.WRITER:
-            await member.change_roster(partial(_without_promises, member.me))
+            await member.change_roster(partial(lower_promises, member.me))
             on_lowered(member.lun)
             await member.leave()
 
@@ -502,54 +496,5 @@ class Reservations:
         return any(map(older.seen_since, numbers)) or older.any_open(numbers)
 
 
-def keys_hint(lun: str) -> str:
-    """Return the hint on how to see the keys of a LUN."""
-    return KEYS_HINT.replace("DEVICE", quote(lun))
-
-
 def _holders(blocking: Iterable[HeldLease], lun: str) -> set[Boot]:
     return {boot_of(held.lease.holder) for held in blocking if held.lease.resource.lun == lun}
-
-
-def _without_promises(me: Boot, roster: Roster) -> tuple[Roster, None]:
-    """Return the roster without this boot's promises.
-
-    Raises EnforcerError if the lease was taken over, or only a reservation holds another node back.
-    """
-    if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.is_deposed):
-        raise EnforcerError("the lease was taken over meanwhile")
-    if reason := joining.reason_to_reserve(roster, me):
-        raise EnforcerError(reason)
-    return leaving.without_promises(roster, me), None
-
-
-async def _deny_if_evicted(member: Membership, in_use: bool) -> Denied | None:
-    """Refuse a LUN that is in use here since before an eviction. A new lease would hinder the next holder."""
-    lun, entry = member.lun, member.entry
-    if member.in_use() and (in_use or not member.entry_is_known):
-        try:
-            entry = await _read_entry(member)
-        except EnforcerError as error:
-            return Denied.from_error(error)
-        if in_use and not member.in_use():
-            return Denied(LeaseStatus.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
-    if entry is not None and entry.is_deposed and member.in_use():
-        return Denied(LeaseStatus.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
-    return None
-
-
-async def _read_entry(member: Membership) -> RosterMember | None:
-    """Read the roster. A slow path can hold the member's lock for long, and without it no entry is replaced."""
-    try:
-        async with asyncio.timeout(_LOCK_WAIT_S):
-            await member.lock.acquire()
-    except TimeoutError:
-        entry = (await member.read_roster()).member(member.me)
-        if member.entry is None and not member.entry_is_known:  # a new daemon would take its own reservation for none
-            member.entry = entry
-        return entry
-    try:
-        await member.change_roster(lambda roster: (roster, None))
-    finally:
-        member.lock.release()
-    return member.entry

@@ -6,11 +6,13 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import Enum, auto
 
+from enforcer.daemon.reservations import joining
 from enforcer.model.lease import Guarantee
 from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
 from enforcer.model.reservations.roster import Boot, Roster, RosterMember, RosterRole, boot_of
 from enforcer.storage.reservations.keys import is_kept, is_same_node, key_of_node
+from enforcer.util.errors import EnforcerError
 
 
 class MemberStatus(Enum):
@@ -87,3 +89,15 @@ def without_promises(roster: Roster, me: Boot) -> Roster:
         for h in roster.leases
     )
     return Roster(roster.members, tuple(leases))
+
+
+def lower_promises(me: Boot, roster: Roster) -> tuple[Roster, None]:
+    """Return the roster without this boot's promises.
+
+    Raises EnforcerError if the lease was taken over, or only a reservation holds another node back.
+    """
+    if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.is_deposed):
+        raise EnforcerError("the lease was taken over meanwhile")
+    if reason := joining.reason_to_reserve(roster, me):
+        raise EnforcerError(reason)
+    return without_promises(roster, me), None

@@ -18,8 +18,9 @@ from functools import partial
 
 from enforcer.daemon.reservations.hidden_paths import Unreservable
 from enforcer.daemon.reservations.joining import describe_foreign
-from enforcer.daemon.reservations.lease_reservations import Reservations, keys_hint
+from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.lun_ports import ABORT_S, MOVE_S, describe_error
+from enforcer.daemon.reservations.refusals import keys_hint
 from enforcer.model.disks.resource import Device
 from enforcer.model.lease import Lease
 from enforcer.model.orphaned_reservations import orphaned_holder, outlasts_keys
