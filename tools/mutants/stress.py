@@ -81,7 +81,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "map-without-a-name",
         "A LUN is refused by every name that it has, that of its multipath map too.",
-        "enforcer/storage/identity/resolve.py",
+        "enforcer/storage/identity/resolved.py",
         "    if kind is LayerKind.MULTIPATH and len(below) > 1:\n",
         "    if kind is LayerKind.MULTIPATH:\n"
         '        return frozenset(), ""\n'
