@@ -28,13 +28,21 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.model.disks.concurrent_calls import all_answers
-from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, LeaseStatus, Liveness, NodeRecord
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import state_space, terms
 from enforcer.stores.confirmed_tokens import ConfirmedTokens
 from enforcer.stores.exclusion import NodeLiveness, check_fence, judge, merge_by_resource
 from enforcer.stores.external import protocol
+from enforcer.stores.external.answer_checks import (
+    WantedClaims,
+    describe_rollback,
+    grant_mismatch,
+    is_own_lease,
+    rollback_reason,
+    verify_liveness,
+)
 from enforcer.stores.external.peer import ExternalPeer
 from enforcer.stores.external.protocol import PeerGrant, PeerState, ProtocolViolation
 from enforcer.stores.external.retired import RetiredNodes, without_retired
@@ -55,7 +63,6 @@ _FIRST_PAUSE_S = 10.0  # after a peer has not taken this node's state; it double
 _MAX_PAUSE_S = 3600.0
 
 Body = Mapping[str, Any]
-WantedClaims = Mapping[ResourceId, Claim]
 
 
 class ExternalStore(ObservesUses, RetiresNodes):
@@ -191,11 +198,11 @@ class ExternalStore(ObservesUses, RetiresNodes):
                 return {
                     h.lease.resource: h.lease.token
                     for h in answer
-                    if h.lease.resource in wanted and self._is_own_lease(h)
+                    if h.lease.resource in wanted and is_own_lease(self.holder, h)
                 }
-            if fault := self._grant_mismatch(answer, wanted, keep):
+            if fault := grant_mismatch(answer, wanted, keep, self.holder, self._confirmed):
                 raise self._protocol_error(fault)
-            if rollback := self._rollback_reason(answer, floor):
+            if rollback := rollback_reason(answer, floor):
                 await self._record_rollback(rollback)
             await self._tokens.raise_to({lun: token for lun, (_, token) in answer.last.items()})
         except BaseException:  # also if the caller's time ended meanwhile
@@ -205,42 +212,6 @@ class ExternalStore(ObservesUses, RetiresNodes):
             release_if_granted(raw)
             raise
         return self._record_grant(answer)
-
-    def _grant_mismatch(self, grant: PeerGrant, wanted: WantedClaims, keep: bool) -> str:
-        """Describe how a grant differs from the request; "" if it does not."""
-        modes = {held.lease.resource: held.lease.mode for held in grant.leases}
-        if modes.keys() != wanted.keys():
-            return "a grant of something other than what was asked for"
-        if any(modes[r] not in (claim.mode, Mode.EX) for r, claim in wanted.items()):
-            return "a grant in a weaker mode"
-        if any(
-            terms.encode_terms(held.lease) != terms.encode_terms(wanted[held.lease.resource]) for held in grant.leases
-        ):
-            return "a grant with other extents, or another hand-over"
-        if any(held.lease.holder != self.holder or held.lease.token != grant.token for held in grant.leases):
-            return "a grant to somebody else, or under several tokens"
-        for gone in grant.taken_over:
-            dead_reader = gone.lease.mode is Mode.PR and gone.liveness is not Liveness.LIVE
-            if not dead_reader and self._verify_liveness(gone, {}).liveness not in (Liveness.FENCED, Liveness.REBOOTED):
-                return f"a grant over the lease of {gone.lease.holder.node}, which is {gone.liveness}"
-        if grant.kept and not (keep and all(self._confirmed.tokens.get(r) == grant.token for r in wanted)):
-            return "it kept what was to be granted anew"
-        if grant.last.keys() != {resource.lun for resource in wanted}:
-            return "a grant that does not say who was granted its LUNs last"
-        if not grant.kept and any(last_grant != (self.holder.node, grant.token) for last_grant in grant.last.values()):
-            return "a grant that was not the last one"
-        return ""
-
-    def _rollback_reason(self, grant: PeerGrant, floor: Mapping[str, int]) -> str:
-        """Describe why a grant's tokens show that the store has lost grants; "" if they do not.
-
-        ``floor`` was known before the request.
-        """
-        for lun, (_, last) in sorted(grant.last.items()):
-            least = floor.get(lun, 0) + (not grant.kept)
-            if last < least:
-                return _describe_rollback(lun, last, least)
-        return ""
 
     def _record_grant(self, grant: PeerGrant) -> Granted:
         leases = tuple(held.lease for held in grant.leases)
@@ -254,7 +225,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
         ruling = judge(wanted.values(), self.holder, blocking)
         if not ruling.blocking:
             raise self._protocol_error("it refuses, and names nobody who is in the way")
-        return make_refusal(tuple(self._verify_liveness(held, {}) for held in ruling.blocking))
+        return make_refusal(tuple(verify_liveness(self.holder, held, {}) for held in ruling.blocking))
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         for resource in resources:
@@ -338,30 +309,15 @@ class ExternalStore(ObservesUses, RetiresNodes):
         seen = {lun: token for lun, (_, token) in state.last.items()}
         for lun, known in sorted(floor.items()):
             if seen.get(lun, 0) < known:
-                await self._record_rollback(_describe_rollback(lun, seen.get(lun, 0), known))
+                await self._record_rollback(describe_rollback(lun, seen.get(lun, 0), known))
         for held in state.leases:
             if held.lease.token > seen.get(held.lease.resource.lun, 0):
                 raise self._protocol_error(f"a lease on {held.lease.resource} under a token that was never granted")
         await self._tokens.raise_to(seen)
         present = {node.holder.node: node.holder.boot_id for node in state.nodes if node.live}
-        leases = tuple(self._verify_liveness(held, present) for held in state.leases)
+        leases = tuple(verify_liveness(self.holder, held, present) for held in state.leases)
         self._namesakes = any(held.namesake for held in leases)
         return replace(state, leases=leases)
-
-    def _verify_liveness(self, held: HeldLease, present: Mapping[str, str]) -> HeldLease:
-        """Mark a lease of this node's name as stranded, unless it is proven to be of this machine.
-
-        A stranded writer gets the boot that is ``present`` under its name, because a fence agent may reach that one.
-        """
-        holder = held.lease.holder
-        is_stranded = held.liveness is Liveness.STRANDED and held.lease.mode is not Mode.PR
-        if holder.node != self.holder.node:
-            namesake = present.get(holder.node, holder.boot_id)
-            return replace(held, namesake=namesake) if is_stranded and namesake != holder.boot_id else held
-        is_proven = self._is_own_lease(held) or self.holder.follows(holder.boot_id)
-        if (is_stranded or held.liveness is Liveness.REBOOTED) and not is_proven:
-            return HeldLease(held.lease, Liveness.STRANDED, self.holder.boot_id)
-        return held
 
     async def _vouch_for_earlier_boots(self, leases: Iterable[HeldLease], end: float | None = None) -> bool:
         """Report to the peer the stranded boots that this machine has proven to be over.
@@ -475,7 +431,7 @@ class ExternalStore(ObservesUses, RetiresNodes):
                 await self._vouch_for_earlier_boots(leases)
                 return ()  # the peer forgets all or none; whoever wants a proven one takes it over
         _, found = self._parse_answer(await self._call("forget", {}), leases=protocol.read_leases)
-        if any(held.lease.holder.node != self.holder.node or self._is_own_lease(held) for held in found):
+        if any(held.lease.holder.node != self.holder.node or is_own_lease(self.holder, held) for held in found):
             raise self._protocol_error("it forgets what is no earlier boot of this node")
         return tuple(held.lease for held in found)
 
@@ -510,11 +466,3 @@ class ExternalStore(ObservesUses, RetiresNodes):
     async def _record_rollback(self, problem: str) -> None:
         await self._tokens.record_rollback(problem)
         self._raise_if_rolled_back()
-
-    def _is_own_lease(self, held: HeldLease) -> bool:
-        holder = held.lease.holder
-        return (holder.node, holder.boot_id) == (self.holder.node, self.holder.boot_id)
-
-
-def _describe_rollback(lun: str, token: int, known: int) -> str:
-    return f"has forgotten grants: its token {token} of {lun} is lower than {known}"
