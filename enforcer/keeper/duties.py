@@ -207,7 +207,7 @@ class Keeper:
         return access, session
 
     async def _keep_session(self) -> None:
-        from enforcer.stores.etcd.connection.client import EtcdRefused
+        from enforcer.stores.etcd.connection.answers import EtcdRefused
 
         access, session = self._make_session()
         self._access = access

@@ -8,7 +8,8 @@ import struct
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from enforcer.stores.etcd.connection.client import EtcdClient, Json
+from enforcer.stores.etcd.connection.answers import Json
+from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.http.http1 import HttpConnection
 
 _BYTES = struct.Struct("120xQQ")  # tcpi_bytes_acked and tcpi_bytes_received of struct tcp_info (linux/tcp.h)

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.lease import Claim
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import (
     KeyValue,
     delete,
@@ -24,7 +25,6 @@ from enforcer.stores.etcd.connection.api import (
     if_unwritten_since,
     put,
 )
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.records import KeyLayout, read_value, write_value
 from enforcer.util.errors import StoreUnavailable
 

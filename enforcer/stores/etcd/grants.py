@@ -7,8 +7,8 @@ from collections.abc import Mapping
 
 from enforcer.model.lease import Guarantee
 from enforcer.model.lease_names import is_name
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import delete, put
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.records import KeyLayout, write_fence, write_last_grant, write_lease
 from enforcer.stores.exclusion import Ruling
 

@@ -31,8 +31,8 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.disks.volumes import is_volume
 from enforcer.model.lease import Claim
 from enforcer.stores.etcd import clean_releases as cleans
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import KeyValue, Page, get, get_as_of, get_prefix, get_written
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.records import KeyLayout, StoredLease, read_lease, read_value
 from enforcer.util.errors import Hint, StoreUnavailable
 

@@ -20,8 +20,9 @@ from contextlib import suppress
 
 from enforcer.model.lease import Holder
 from enforcer.model.mounted import GuardedMount, read
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import Etcd, KeyValue, delete, if_modified_at, put
-from enforcer.stores.etcd.connection.client import EtcdCaller, Json
+from enforcer.stores.etcd.connection.client import EtcdCaller
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import VERSION, KeyLayout
 from enforcer.stores.mount_board import NodeMounts

@@ -14,8 +14,9 @@ from enforcer.model.disks import disk_facts
 from enforcer.model.lease import Lease, NodeRecord
 from enforcer.settings import StoreSettings
 from enforcer.stores.etcd.connection.access import EtcdAccess
+from enforcer.stores.etcd.connection.answers import EtcdUnusable
 from enforcer.stores.etcd.connection.api import Etcd, get, get_prefix, get_written, if_created_at, put
-from enforcer.stores.etcd.connection.client import HEADERS, EtcdUnusable
+from enforcer.stores.etcd.connection.client import HEADERS
 from enforcer.stores.etcd.records import KeyLayout, read_holder, read_lease, read_seen
 from enforcer.stores.etcd.verifying_client import FILE, VerifyingClient
 from enforcer.stores.http.http1 import Endpoint, HttpConnection

@@ -19,6 +19,7 @@ from enforcer.model.lease import UNREPORTED, Holder, Lease
 from enforcer.node.session import SLACK_S
 from enforcer.stores import rebuilding
 from enforcer.stores.etcd.boot_counts import drop_unproven_boots
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import (
     Etcd,
     KeyValue,
@@ -28,7 +29,6 @@ from enforcer.stores.etcd.connection.api import (
     if_unwritten_since,
     put,
 )
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.epochs import Epoch, read_epoch
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import (

@@ -25,8 +25,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from enforcer.stores.etcd.connection.answers import EtcdRefused
 from enforcer.stores.etcd.connection.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, Page, count, get_as_of, get_written
-from enforcer.stores.etcd.connection.client import EtcdRefused
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import Hint, StoreUnavailable
 

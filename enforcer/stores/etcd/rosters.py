@@ -15,6 +15,7 @@ from enforcer.model.request_clock import wait_s
 from enforcer.model.reservations.roster import Roster, RosterMember
 from enforcer.stores import rosters
 from enforcer.stores.etcd.boot_counts import BootCounts
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import (
     Etcd,
     KeyValue,
@@ -24,7 +25,6 @@ from enforcer.stores.etcd.connection.api import (
     if_unwritten_since,
     put,
 )
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout, read_value, unreadable, write_lease, write_value
 from enforcer.stores.etcd.snapshots import EtcdSnapshot, SnapshotReader

@@ -6,8 +6,8 @@ from __future__ import annotations
 from enforcer.model.disks.disk_facts import uses_in
 from enforcer.model.lease import Holder
 from enforcer.node.session import SessionFacts
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
 from enforcer.stores.etcd.connection.api import GRPC_NOT_FOUND, Etcd, get, if_modified_at, put
-from enforcer.stores.etcd.connection.client import EtcdRefused, Json
 from enforcer.stores.etcd.records import KeyLayout, write_seen
 
 

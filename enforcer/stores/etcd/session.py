@@ -34,8 +34,9 @@ from enforcer.model.guarantee import FencingTiers
 from enforcer.model.lease import Holder
 from enforcer.node.session import SLACK_S, SessionFacts
 from enforcer.stores.etcd.boot_counts import BootCounts, drop_unproven_boots
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
 from enforcer.stores.etcd.connection.api import Etcd, delete, get, if_created_at, if_modified_at, put
-from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdRefused, Json
+from enforcer.stores.etcd.connection.client import EtcdCaller
 from enforcer.stores.etcd.records import MAX_EARLIER_BOOTS, KeyLayout, read_holder, write_node
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import BadConfiguration, LeaseLost, StoreUnavailable

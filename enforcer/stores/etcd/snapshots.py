@@ -32,8 +32,8 @@ from enforcer.stores.conflict_board import DoubleUse, HasConflicts
 from enforcer.stores.contact import ContactTracker
 from enforcer.stores.etcd.clean_releases import LunCleanReleases
 from enforcer.stores.etcd.conflict_board import current_conflicts, read_conflict_record
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
 from enforcer.stores.etcd.connection.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, get, get_prefix
-from enforcer.stores.etcd.connection.client import EtcdRefused, Json
 from enforcer.stores.etcd.lun_records import LunCopies, LunRecords
 from enforcer.stores.etcd.record_cache import EtcdRecords, RecordCache
 from enforcer.stores.etcd.records import (

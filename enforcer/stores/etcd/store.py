@@ -61,6 +61,7 @@ from enforcer.stores.contact import TracksContact
 from enforcer.stores.etcd import clean_releases
 from enforcer.stores.etcd.boot_counts import BootCounts
 from enforcer.stores.etcd.conflict_board import EtcdConflictBoard
+from enforcer.stores.etcd.connection.answers import EtcdUnusable, Json
 from enforcer.stores.etcd.connection.api import (
     Etcd,
     delete,
@@ -72,7 +73,7 @@ from enforcer.stores.etcd.connection.api import (
     if_unwritten_since,
     put,
 )
-from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdUnusable, Json
+from enforcer.stores.etcd.connection.client import EtcdCaller
 from enforcer.stores.etcd.deletion import LeaseDeletion
 from enforcer.stores.etcd.grants import grant_ops, last_grant_key
 from enforcer.stores.etcd.joining import JoinHandshake

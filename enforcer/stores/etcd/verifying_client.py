@@ -33,6 +33,7 @@ from typing import Any
 
 from enforcer.linux.files import atomic_file, file_lock
 from enforcer.settings import membership
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import (
     DetectsRollback,
     Etcd,
@@ -43,7 +44,7 @@ from enforcer.stores.etcd.connection.api import (
     put,
     take_last_pages,
 )
-from enforcer.stores.etcd.connection.client import EtcdCaller, Json
+from enforcer.stores.etcd.connection.client import EtcdCaller
 from enforcer.stores.etcd.epochs import (
     Epoch,
     HistoryMatch,

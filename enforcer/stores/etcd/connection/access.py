@@ -30,7 +30,8 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from enforcer.settings import StoreSettings
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
+from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import BadConfiguration, StoreUnavailable
 

@@ -18,7 +18,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
-from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdRefused, Json
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
+from enforcer.stores.etcd.connection.client import EtcdCaller
 from enforcer.util.errors import Hint, LeaseLost, StoreUnavailable
 from enforcer.util.replace import replace
 

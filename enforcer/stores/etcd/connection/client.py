@@ -42,10 +42,21 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from enforcer.model.disks.concurrent_calls import first_answer
-from enforcer.stores.etcd.connection.member_errors import ONLY_GRPC, MemberProblem, member_problem
+from enforcer.stores.etcd.connection.answers import (
+    EtcdFull,
+    EtcdRefused,
+    EtcdUnusable,
+    Json,
+    NoAnswer,
+    knows_leader,
+    number_field,
+    parse_answer,
+    status_from_health,
+)
+from enforcer.stores.etcd.connection.member_errors import ONLY_GRPC
 from enforcer.stores.etcd.connection.tries import HedgedTries
 from enforcer.stores.http.http1 import Endpoint, HttpConnection, SpeaksHttp2
-from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, StoreFull, StoreUnavailable
+from enforcer.util.errors import BadConfiguration, Hint, StoreUnavailable
 
 if TYPE_CHECKING:
     from enforcer.stores.http.tls import Tls  # loads OpenSSL, which the keeper holds only where it speaks TLS
@@ -62,64 +73,7 @@ STATUS, VERSION = "/v3/maintenance/status", "/version"
 _HEALTH = "/health"
 HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
-# HTTP statuses that no repetition cures, unless the member speaks of itself.
-PERMANENT = frozenset({400, 401, 403, 404, 405, 409, 412, 501})
 _NO_LOGIN = frozenset({400, 401, 403})  # no token, an ended one, or a version that answers only root
-
-Json = dict[str, object]
-
-
-class EtcdRefused(EnforcerError):
-    """etcd understood the request and will never fulfil it.
-
-    ``code`` is the gRPC code, or -1 if there is none.
-    """
-
-    def __init__(self, message: str, *, status: int, code: int, hint: str = "") -> None:
-        super().__init__(message, hint=hint)
-        self.status = status
-        self.code = code
-
-
-class EtcdUnusable(StoreUnavailable):
-    """No member will serve us until somebody follows the hint, so a retry is useless."""
-
-
-class EtcdFull(EtcdUnusable, StoreFull):
-    """A member has no space left. Its alarm holds for all members."""
-
-
-class _NoAnswer(Exception):
-    """One member gave no usable answer.
-
-    ``perhaps_done``: the request may have been carried out all the same. ``late``: it timed out. ``is_permanent``: the
-    problem lasts until somebody fixes it, and ``remedy`` says how.
-    """
-
-    def __init__(
-        self,
-        message: str,
-        remedy: str = "",
-        *,
-        perhaps_done: bool = True,
-        late: bool = False,
-        is_permanent: bool = False,
-    ) -> None:
-        super().__init__(message)
-        self.remedy, self.perhaps_done, self.late, self.is_permanent = remedy, perhaps_done, late, is_permanent
-        self.is_full = False
-
-    @classmethod
-    def from_unavailable(cls, member: MemberProblem) -> _NoAnswer:
-        """Build the error for a member that has not processed the request."""
-        made = cls(member.reason, member.remedy, perhaps_done=False, is_permanent=bool(member.remedy))
-        made.is_full = member.is_full
-        return made
-
-    def with_endpoint(self, endpoint: Endpoint) -> _NoAnswer:
-        """Prefix the message with the member's address, and return this error."""
-        self.args = (f"{endpoint}: {self}",)
-        return self
 
 
 @dataclass(slots=True)
@@ -137,7 +91,7 @@ class _EtcdCall:
     tries: HedgedTries[Json] = field(default_factory=lambda: HedgedTries(EtcdRefused))
     pause_s: float = PAUSE_S
     sent: bool = False  # by the latest try
-    last_error: _NoAnswer | None = None
+    last_error: NoAnswer | None = None
 
 
 class EtcdCaller(Protocol):
@@ -269,7 +223,7 @@ class EtcdClient:
     async def _try_members(self, call: _EtcdCall) -> Json | None:
         """Ask one member after the other, until the call's time is over. Raises EtcdRefused, StoreUnavailable."""
         clock = asyncio.get_running_loop().time
-        useless: dict[Endpoint, _NoAnswer] = {}
+        useless: dict[Endpoint, NoAnswer] = {}
         tries_first_member = (
             call.retry and self._current % len(self.endpoints) > 0 and clock() >= self._left_s + RETRY_FIRST_MEMBER_S
         )
@@ -280,7 +234,7 @@ class EtcdClient:
             try:
                 member, answer = await self._try(endpoint, call)
                 return self._stay_with(member, answer) if tries_first_member or member is not endpoint else answer
-            except _NoAnswer as error:
+            except NoAnswer as error:
                 missing, tries_first_member = error, False
             # The last moment is too short to tell.
             if call.last_error is None or not missing.late or left >= call.per_try_s:
@@ -321,13 +275,13 @@ class EtcdClient:
             )
         if answer is None:
             late = f"no answer within {clock() - began:.1f} s"
-            raise _NoAnswer(late, perhaps_done=call.sent, late=True).with_endpoint(endpoint)
+            raise NoAnswer(late, perhaps_done=call.sent, late=True).with_endpoint(endpoint)
         return answer
 
     async def _ask(self, endpoint: Endpoint, call: _EtcdCall) -> Json:
         """Send the request to one member once.
 
-        Raises EtcdRefused, _NoAnswer; StoreUnavailable if our own certificates are unfit.
+        Raises EtcdRefused, NoAnswer; StoreUnavailable if our own certificates are unfit.
         """
         connection: HttpConnection | None = None
         understood = False
@@ -335,24 +289,24 @@ class EtcdClient:
             connection = await self._connect(endpoint)
             call.sent = True
             status, raw = await connection.post(*call.request)
-            answer = _parse(raw, status)
+            answer = parse_answer(raw, status)
             understood = True
-            self._term = _number(answer.get("header"), "raft_term") or self._term
+            self._term = number_field(answer.get("header"), "raft_term") or self._term
             return answer
         except EtcdRefused:
             understood = True
             raise
-        except _NoAnswer as error:
+        except NoAnswer as error:
             raise error.with_endpoint(endpoint) from None
         except SpeaksHttp2:
-            raise _NoAnswer.from_unavailable(ONLY_GRPC).with_endpoint(endpoint) from None
+            raise NoAnswer.from_unavailable(ONLY_GRPC).with_endpoint(endpoint) from None
         except (OSError, EOFError, ValueError, RecursionError) as error:
             sent = connection is not None
             why = self._tls.explain(error) if self._tls is not None else None
             if why is None:
-                raise _NoAnswer(str(error) or type(error).__name__, perhaps_done=sent).with_endpoint(endpoint) from None
+                raise NoAnswer(str(error) or type(error).__name__, perhaps_done=sent).with_endpoint(endpoint) from None
             is_permanent = connection is None or not connection.answered
-            raise _NoAnswer(*why, perhaps_done=sent, is_permanent=is_permanent).with_endpoint(endpoint) from None
+            raise NoAnswer(*why, perhaps_done=sent, is_permanent=is_permanent).with_endpoint(endpoint) from None
         finally:
             if connection is not None and understood:
                 self._keep_or_close(connection)
@@ -371,7 +325,7 @@ class EtcdClient:
             status, runs = await asyncio.gather(*probes)
             if status is None and runs is None:
                 return
-            if status and (not _knows_leader(status) or 0 < call.term < _number(status, "raftTerm")):
+            if status and (not knows_leader(status) or 0 < call.term < number_field(status, "raftTerm")):
                 return
             await asyncio.sleep(call.per_try_s / 2)
 
@@ -381,7 +335,7 @@ class EtcdClient:
         known = await asyncio.gather(*(self._probe(endpoint, STATUS, call, within_s) for endpoint in self.endpoints))
         if all(status is None for status in known):
             return f"it is out of reach ({len(known)} tried, the last one: {problem})"
-        answering = [_knows_leader(status) for status in known if status]
+        answering = [knows_leader(status) for status in known if status]
         if not answering or any(answering):
             return problem
         verb = "answers and knows" if len(answering) == 1 else "answer and know"
@@ -400,9 +354,9 @@ class EtcdClient:
                 status, raw = await connection.post(path, b"{}", call.request[2])  # with the token of the call
                 refused = path == STATUS and status in _NO_LOGIN
                 if refused:
-                    return _status_from_health((await connection.send("GET", _HEALTH, b"", HEADERS))[1])
-            return {"leader": "0", **_parse(raw, status)}  # raft's word for none is left out of the answer
-        except (EtcdRefused, _NoAnswer):
+                    return status_from_health((await connection.send("GET", _HEALTH, b"", HEADERS))[1])
+            return {"leader": "0", **parse_answer(raw, status)}  # raft's word for none is left out of the answer
+        except (EtcdRefused, NoAnswer):
             return {}
         except (TimeoutError, OSError, EOFError, ValueError, RecursionError, StoreUnavailable):
             return {} if refused else None
@@ -448,60 +402,3 @@ def member_order(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]
         number, at = divmod(number, len(left))
         order.append(left.pop(at))
     return (*order, *left)
-
-
-def _knows_leader(status: Json) -> bool:
-    """Return True if a member's status names a leader (StatusResponse, rpc.proto)."""
-    return status.get("leader") not in ("0", 0)
-
-
-def _status_from_health(raw: bytes) -> Json:
-    """Derive a partial status from the answer of ``/health`` (etcdhttp/health.go).
-
-    An alarm hides whether there is a leader.
-    """
-    if b"RAFT NO LEADER" in raw:
-        return {"leader": "0"}
-    return {"leader": "unnamed"} if b'"health":"true"' in raw else {}
-
-
-def _number(container: object, name: str) -> int:
-    text = container.get(name) if isinstance(container, dict) else None
-    return int(text) if isinstance(text, str) and text.isdecimal() and len(text) <= 20 else 0
-
-
-def _parse(raw: bytes, status: int) -> Json:
-    """Parse an answer.
-
-    Raises EtcdRefused for a permanent error, _NoAnswer for one that may pass, ValueError.
-    """
-    if status == 200:
-        answer = json.loads(raw)
-        if not isinstance(answer, dict):
-            raise ValueError("the answer is not a JSON object")
-        if "error" not in answer:
-            return answer
-        inner = answer["error"]
-        http_code = inner.get("http_code") if isinstance(inner, dict) else None  # the form of errors in streams
-        status = http_code if isinstance(http_code, int) else 500
-    code, text = _parse_error(raw)
-    if (member := member_problem(status, code, text)) is not None:
-        raise _NoAnswer.from_unavailable(member)
-    if status in PERMANENT:
-        raise EtcdRefused(f"etcd refused: {text or status}", status=status, code=code)
-    raise _NoAnswer(text or f"HTTP status {status}")
-
-
-def _parse_error(raw: bytes) -> tuple[int, str]:
-    """Return the gRPC code and text of an error answer: JSON of two shapes, or plain text."""
-    code: object = -1
-    text: object = raw[:300].decode("utf-8", "replace")
-    with contextlib.suppress(ValueError, RecursionError):
-        body = json.loads(raw)
-        inner = body.get("error") if isinstance(body, dict) else None
-        if isinstance(inner, dict):
-            code, text = inner.get("grpc_code", inner.get("code", -1)), inner.get("message", text)  # etcd 3.6: code
-        elif isinstance(body, dict):
-            code, text = body.get("code", -1), inner or body.get("message", text)
-    printable = "".join(c if c.isprintable() else " " for c in str(text)[:300]).strip()
-    return (code if isinstance(code, int) else -1), printable

@@ -16,7 +16,8 @@ from lab_cluster import Cluster, EtcdServer, serve, until
 
 from enforcer.settings import StoreSettings
 from enforcer.stores.etcd import session, store
-from enforcer.stores.etcd.connection.client import EtcdClient, Json
+from enforcer.stores.etcd.connection.answers import Json
+from enforcer.stores.etcd.connection.client import EtcdClient
 
 FLUSH_S = 1.5
 

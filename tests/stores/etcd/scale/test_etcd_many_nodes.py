@@ -24,8 +24,9 @@ from enforcer.daemon.health import report as health_report
 from enforcer.model.lease import Denied, Holder, Liveness
 from enforcer.model.node_state import GateState, GuardLevel
 from enforcer.stores.etcd import record_cache
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
 from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, get_written, put
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
+from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout, write_node, write_seen
 from enforcer.stores.interface import StoreReader

@@ -18,8 +18,9 @@ from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.stores.etcd import clean_releases
+from enforcer.stores.etcd.connection.answers import EtcdRefused, Json
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, Json
+from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.records import KeyLayout, read_lease, write_lease, write_value
 from enforcer.stores.exclusion import NodeLiveness, judge
 from tools.lab.servers.backups import Backup

@@ -13,8 +13,9 @@ import pytest
 from lab_waiting import HANG_S, LONG_S
 
 from enforcer.stores.etcd.connection import client as client_module
+from enforcer.stores.etcd.connection.answers import EtcdRefused
 from enforcer.stores.etcd.connection.api import Etcd, delete
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused, member_order
+from enforcer.stores.etcd.connection.client import EtcdClient, member_order
 from enforcer.stores.http.http1 import Endpoint
 from enforcer.util.errors import StoreFull, StoreUnavailable
 from tools.lab.servers.ports import free_ports

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 
 import pytest
 
+from enforcer.stores.etcd.connection.answers import Json
 from enforcer.stores.etcd.connection.api import Etcd
-from enforcer.stores.etcd.connection.client import Json
 from enforcer.stores.etcd.record_cache import RecordCache
 from enforcer.stores.etcd.records import KeyLayout
 from enforcer.util.errors import StoreUnavailable

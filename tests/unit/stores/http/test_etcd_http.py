@@ -16,8 +16,9 @@ from lab_waiting import HANG_S, LONG_S, pass_s
 
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Holder
+from enforcer.stores.etcd.connection.answers import EtcdRefused
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
-from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused
+from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.errors import BadConfiguration, EnforcerError, StoreUnavailable
 from tools.rig.stores import make_etcd_store
