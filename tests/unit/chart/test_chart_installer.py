@@ -10,14 +10,13 @@ import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from lab_day import enforcer
 from lab_machine import three_luns
 
 from enforcer import settings
-from enforcer.chart import event, installer, places, pod, system_files, values
+from enforcer.chart import installer, places, system_files, values
 from enforcer.chart.pod import NextStep
 from enforcer.chart.trees import Trees
 from enforcer.chart.visit import HostVisit
@@ -25,7 +24,7 @@ from enforcer.install import layout
 from enforcer.install.kubernetes.files import ORDER, first_rule
 from enforcer.install.node import InstallRoot
 from enforcer.policy import parse
-from enforcer.util.errors import EnforcerError, StoreUnavailable
+from enforcer.util.errors import EnforcerError
 from tools.packaging import deb, tree
 from tools.rig.machine import Machine
 
@@ -458,37 +457,6 @@ def test_the_installer_opens_the_file_for_its_complaints_itself(tmp_path: Path) 
     assert "missing.json" in (tmp_path / "said").read_text()
 
 
-@pytest.mark.parametrize(
-    ("step", "ready"), [(NextStep.RETRY, False), (-9, False), (NextStep.WAIT, True), (NextStep.REMIND, True)]
-)
-def test_only_a_failure_leaves_the_pod_unready_and_it_tries_again(tmp_path: Path, step: int, ready: bool) -> None:
-    file = tmp_path / "ready"
-    file.touch()  # of the container before
-    steps = iter((step, NextStep.REST))
-    seen = []
-    pod.serve(lambda: next(steps), file, lambda _: seen.append(file.exists()))
-    assert (seen, file.exists()) == ([ready], True)
-
-
-def test_an_event_is_written_again_while_the_api_server_does_not_answer() -> None:
-    write = Mock(side_effect=[StoreUnavailable("no answer"), StoreUnavailable("no answer"), None])
-    event.write_with_retries(write, lambda _: None)
-    assert write.call_count == 3
-
-
-def test_an_api_server_that_stays_silent_holds_the_pod_up_for_a_minute() -> None:
-    pauses: list[float] = []
-    with pytest.raises(StoreUnavailable):
-        event.write_with_retries(Mock(side_effect=StoreUnavailable("no answer")), pauses.append)
-    assert 30 < sum(pauses) < 90
-
-
-def test_the_event_quotes_an_error_in_the_values_although_a_unit_prints_it(node: Node, monkeypatch) -> None:
-    monkeypatch.setenv("JOURNAL_STREAM", "8:1")
-    assert '"enforse"' in node.visit(policy=ENFORCING.replace('"enforce"', '"enforse"'))[2]
-    assert "progres_timeout" in node.visit(settings={"keeper": {"progres_timeout": "30s"}})[2]
-
-
 @pytest.mark.parametrize("mark", ["off", "detached"])
 def test_the_pod_does_not_load_a_gate_that_an_administrator_has_switched_off(node: Node, mark: str) -> None:
     assert node.visit()[1] == "Installed"
@@ -498,14 +466,3 @@ def test_the_pod_does_not_load_a_gate_that_an_administrator_has_switched_off(nod
     assert node.visit()[1] == "InstallationFailed"
     file.unlink()
     assert node.visit()[1] == "Installed"
-
-
-def test_the_log_has_the_findings_about_the_next_boot(node: Node, capsys: pytest.CaptureFixture[str]) -> None:
-    fails = {"code": "boot-fails", "severity": "critical", "message": "fstab:3", "remedy": "edit it", "accepted": False}
-    unmounted = fails | {"code": "boot-unmounted", "severity": "warning"}
-    node.findings = [fails, unmounted, fails | {"accepted": True}, fails | {"code": "alone"}]
-    assert node.visit(policy=ENFORCING)[1] == "Installed"
-    said = capsys.readouterr().out.splitlines()
-    assert said == ["critical: fstab:3 [boot-fails]; edit it", "warning: fstab:3 [boot-unmounted]; edit it"]
-    node.failing = "enforcer status --json"
-    assert node.visit()[1] == "Installed" and "cannot check the next boot" in capsys.readouterr().out

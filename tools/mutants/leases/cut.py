@@ -112,6 +112,6 @@ MUTANTS = (
         "enforcer/install/cluster_change.py",
         "        check_free(before)\n        notes = asyncio",
         "        notes = asyncio",
-        "tests/unit/settings/test_membership.py::test_a_lease_that_comes_at_the_last_moment_is_seen",
+        "tests/unit/settings/test_cluster_change.py::test_a_lease_that_comes_at_the_last_moment_is_seen",
     ),
 )
