@@ -14,12 +14,13 @@ import errno
 import hashlib
 import logging
 import os
+import re
 import shutil
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer.kernel import abi, hooks, load_log, upgrade
+from enforcer.kernel import abi, hooks, upgrade
 from enforcer.kernel import pins as pinned
 from enforcer.kernel.libbpf import KernelError, library
 from enforcer.kernel.tables import BpfTable, Tables, start_ticks
@@ -39,6 +40,19 @@ TRACING_PROGRAMS = (
     "unmark_open_by_dev",
     "forget_at_birth",
 )
+
+# The patterns follow src/libbpf.c of libbpf 1.1 to 1.7.
+_LOAD_FAILURES = (
+    (
+        r"^failed to resolve CO-RE relocation <\w+> \[\d+\] (struct|union|typedef) (\w+?)(?:___\w+)?\.(\S+)",
+        r"it lacks the field \3 of \1 \2",
+    ),
+    (r"extern \(func ksym\) '(\w+)': not found", r"it lacks the kfunc \1"),
+    (r"extern \(func ksym\) '(\w+)': func_proto .* incompatible", r"its kfunc \1 has other arguments"),
+    (r"prog '(\w+)': failed to find kernel BTF type ID of '(\w+)'", r"it lacks the hook or function \2 (for \1)"),
+)
+_VERIFIER_LOG = re.compile(r"prog '(\w+)': -- BEGIN PROG LOAD LOG --\n(.*?)-- END PROG LOAD LOG --", re.DOTALL)
+_STATISTICS = ("processed ", "verification time ", "stack depth ")  # they follow the verifier's reason
 
 
 def object_path() -> Path:
@@ -272,7 +286,7 @@ def _verify(obj: int) -> None:
     except KernelError as error:
         if error.errno not in (errno.ENOMEM, errno.EAGAIN):
             error.exit_code = Exit.NOT_INSTALLED  # another start would end in the same way
-            if reason := load_log.find_reason(error.log):
+            if reason := reason_in_load_log(error.log):
                 error.args, error.hint = (f"{what}: {reason}",), _OTHER_KERNEL_HINT
         raise
 
@@ -305,3 +319,18 @@ def remove_pins(pins: Path) -> bool:
         _switch_off(place)
         shutil.rmtree(place)
     return bool(existing)
+
+
+def reason_in_load_log(log: str) -> str:
+    """Return one line on why the load failed, or "".
+
+    It names the field, kfunc or hook that the kernel lacks, or else quotes the verifier.
+    """
+    for pattern, sentence in _LOAD_FAILURES:
+        if found := re.search(pattern, log, re.MULTILINE):
+            return found.expand(sentence)
+    if found := _VERIFIER_LOG.search(log):
+        for line in reversed(found[2].splitlines()):
+            if line.strip() and not line.startswith(_STATISTICS):
+                return f"its verifier says of {found[1]}: {line.strip()}"
+    return ""

@@ -18,14 +18,15 @@ import subprocess
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from shutil import which
 
-from enforcer.cli import kubelet_loops
 from enforcer.frontend.advice import describe_left_reservation
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.linux import mountinfo
+from enforcer.linux.files.small_file import content
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease_names import name_of
 from enforcer.util.errors import EnforcerError, Exit, UsageError
@@ -44,6 +45,11 @@ ANONYMOUS_DEV_FSTYPES = ("btrfs", "bcachefs")
 _IN_DEV = re.compile(r"/dev/(?!(?:shm|mqueue|hugepages|fd|stdin|stdout|stderr)/)[^/.][^/]*(?:/[^/.][^/]*)*")
 
 Command = tuple[str, ...]
+
+_KUBELET_BIND = re.compile(
+    r"/plugins/kubernetes\.io[/~](?:csi/volumeDevices/[^/]+/dev|(?:iscsi|fc|rbd|local-volume)/volumeDevices/.+)"
+    r"/(?P<uid>[0-9a-f]{8}-?(?:[0-9a-f]{4}-?){3}[0-9a-f]{12})$"
+)
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -171,7 +177,7 @@ def _loop_detach_commands(data: Mapping[str, object], *, in_grace: bool) -> list
     ``in_grace``. That ends after half the wait, or a container that ignores SIGTERM would strand the volume.
     """
     ours = {text(device, "dev") for device in _leased_devices(data)}
-    found = kubelet_loops.find_loops(_ROOT, ended_pods_only=in_grace)
+    found = _kubelet_loops(_ROOT, ended_pods_only=in_grace)
     loops = [loop for loop, file in found if _device_number(file) in ours]
     return [("losetup", "--detach", loop) for loop in loops] if loops and _is_shutting_down() else []
 
@@ -237,3 +243,33 @@ def _device_number(path: str) -> str:
     except (OSError, ValueError):
         return ""
     return f"{os.major(found.st_rdev)}:{os.minor(found.st_rdev)}" if stat.S_ISBLK(found.st_mode) else ""
+
+
+def _kubelet_loops(root: Path, *, ended_pods_only: bool) -> Iterator[tuple[str, str]]:
+    """Yield the node and the file of each loop device of the kubelet. Raises nothing.
+
+    The kubelet binds the device node of a raw block volume to a path that ends with the pod's uid, and sets up a loop
+    device on that path (MapBlockVolume in pkg/volume/util/util.go). Nothing reads or writes through it, but it keeps
+    the disk open, and so its lease. At shutdown, systemd detaches loop devices only after the network and the daemons
+    have gone.
+    """
+    groups = None if ended_pods_only else ""
+    for loop in sorted((root / "sys/block").glob("loop*")):
+        with suppress(OSError):  # it has no file, or has just lost it
+            file = os.fsdecode(content(f"{loop}/loop/backing_file").rstrip(b"\n").removesuffix(b" (deleted)"))
+            if bind := _KUBELET_BIND.search(file):
+                groups = _control_groups(root) if groups is None else groups
+                if f"pod{bind['uid']}" not in groups:
+                    yield f"/dev/{loop.name}", file
+
+
+def _control_groups(root: Path) -> str:
+    """Read the control groups of all processes.
+
+    systemd's slices spell a uid with underscores, so these become hyphens.
+    """
+    found = set()
+    for process in (root / "proc").glob("[0-9]*"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+            found.add(content(f"{process}/cgroup"))
+    return os.fsdecode(b"".join(found)).replace("_", "-")

@@ -14,22 +14,27 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.boot.fstab import garbled, tables
-from enforcer.cli.doctor import selinux_check
 from enforcer.frontend.control_client import ControlClient
 from enforcer.install import layout
 from enforcer.install.node import on_own_filesystem
+from enforcer.linux import mountinfo, selinux
 from enforcer.linux.processes import yama
+from enforcer.linux.switch import start_advice
 from enforcer.model.findings import Finding, finding
 from enforcer.policy import parse
 from enforcer.policy.checks import mask_warnings
 from enforcer.policy.document import Problem
 from enforcer.settings import Settings, StoreKind, StoreSettings
 from enforcer.util.errors import EnforcerError, NotRunning
+from enforcer.util.escape import from_bytes
 from enforcer.util.json_fields import mapping, text
 from enforcer.util.plural import counted
 from enforcer.util.redact import only_program
 
 STORE_TIMEOUT_S = 5.0
+
+SELINUX_NAME = "SELinux label"
+_SELINUX_REMEDY = "if its journal then says that the label failed, allow it in the SELinux policy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +92,8 @@ def check(config: Path | None, client: ControlClient) -> list[DoctorCheck]:
             for each in node_warnings(PairServices(), Path(node_settings.paths.run_dir))
         ]
         found += [DoctorCheck("lock LUN", True, *each) for each in links.warnings(node_settings.store.device)]
-    if label := selinux_check.finding(Path(node_settings.paths.run_dir)):
-        found.append(DoctorCheck(selinux_check.NAME, *label))
+    if label := selinux_finding(Path(node_settings.paths.run_dir)):
+        found.append(DoctorCheck(SELINUX_NAME, *label))
     found += check_ptrace_scope()
     return [
         *found,
@@ -328,3 +333,27 @@ async def _check_sanlock(store: StoreSettings) -> str:
     space = LockSpace(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
     await SanlockDaemon().is_joined(space, budget_s=STORE_TIMEOUT_S)
     return f"sanlock answers, and {store.device} is there"
+
+
+def selinux_finding(run_dir: Path, mounts: Path = mountinfo.OWN) -> tuple[bool, str, str] | None:
+    """Check the upcall mount's label, and return the result, a message and the remedy.
+
+    Confined callers need it to ask the daemon. The result is True if all is in order. It returns None on a machine
+    without an SELinux policy.
+    """
+    policy = selinux.loaded_policy()
+    if policy is None:
+        return None
+    from enforcer.kernel.abi import SERVED, UPCALL
+
+    mode = f"SELinux is {'enforcing' if policy.enforcing else 'permissive'}"
+    where = run_dir.resolve() / UPCALL
+    places = (os.fsencode(where / SERVED), os.fsencode(where))  # the second: a daemon of the first version
+    found = [mount for mount in mountinfo.read(mounts) if mount.target in places and mount.fstype == b"fuse"]
+    if not found:
+        return True, f"{mode}; enforcerd labels its upcall mount when it starts", ""
+    if label := re.search(rb'(?:^|,)context=("[^"]*"|[^,]*)', found[-1].options):
+        return True, f"{mode}, and the upcall mount is {from_bytes(label[1])}", ""
+    harm = f"some confined callers {'are' if policy.enforcing else 'would be'} refused free disks"
+    restart = start_advice(usual="systemctl restart enforcerd")
+    return not policy.enforcing, f"{mode}, and the upcall mount has no label: {harm}", f"{restart}; {_SELINUX_REMEDY}"

@@ -5,18 +5,21 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from enforcer.boot.fstab import essential
-from enforcer.boot.fstab.cycles import early_followers
+from enforcer.boot.fstab import essential, tables
 from enforcer.boot.fstab.note import BootNote
-from enforcer.boot.fstab.tables import EARLY_TARGET, BootLine
+from enforcer.boot.fstab.tables import EARLY_TARGET, BootLine, Dependency
 from enforcer.umount.users.mount_users import starters
 from enforcer.umount.users.owners import Owner, OwnerKind
 
 _PACEMAKER = "pacemaker.service"
+
+# The generator moves these with their lines, and takes their order before the local targets away.
+_HELPERS = ("systemd-cryptsetup@", "systemd-growfs@", "systemd-pcrfs@", "systemd-quotacheck@", "quotaon@", "blockdev@")
+_LOCAL_TARGETS = ("local-fs.target", "cryptsetup.target")
 
 
 class UnitPropertyReader(Protocol):
@@ -100,5 +103,39 @@ def find_service_usage(
         elif unit := next(itertools.chain(filter(precedes_network, using), filter(precedes_pacemaker, ordered)), ""):
             used_early[line.target] = unit
     for line in (line for line in lines if line.disk):  # one by one, because a line that stays early moves no others
-        needed |= {each.target: unit for each, unit in early_followers([line], lines, followers).items()}
+        needed |= {each.target: unit for each, unit in _early_followers([line], lines, followers).items()}
     return ServiceUsage(needed, users, {target: unit for target, unit in used_early.items() if target not in needed})
+
+
+def _early_followers(
+    moving: Iterable[BootLine], lines: Sequence[BootLine], before: Callable[[str], Iterable[str]]
+) -> dict[BootLine, str]:
+    """Name for each moving line a unit that follows it, and comes before the network.
+
+    Such a line cannot move behind the network without an ordering cycle.
+    ``before(unit)`` returns the unit's ``Before=``.
+    """
+    late = tables.dependents(moving, lines, Dependency.FOLLOWS)
+    moved = {line.unit for line in late}
+    moved |= {f"{tables.unit_name(x.target)}.automount" for x in late if "x-systemd.automount" in x.options}
+    harmless: set[str] = set()
+
+    def followers(unit: str) -> list[str]:
+        return [each for each in before(unit) if each not in moved and not each.startswith(_HELPERS)]
+
+    @functools.cache
+    def is_early(unit: str) -> bool:
+        found, queue = {unit}, [unit]
+        for each in queue:
+            if EARLY_TARGET.fullmatch(each):
+                return True
+            new = {*followers(each)} - found - harmless
+            found |= new
+            queue += new
+        harmless.update(found)
+        return False
+
+    blocked = {
+        line: unit for line in late for unit in followers(line.unit) if unit not in _LOCAL_TARGETS and is_early(unit)
+    }
+    return {line: blocked[first] for line, first in tables.dependencies(blocked, lines, Dependency.FOLLOWS).items()}

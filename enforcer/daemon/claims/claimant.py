@@ -15,12 +15,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.checks.mark_peers import silent_enforcing_peers
 from enforcer.daemon.claims import peers
 from enforcer.daemon.claims.claim_file import ClaimFile, Sets, StoredClaims
 from enforcer.daemon.claims.mobility import MobilityScanner
-from enforcer.daemon.claims.own_luns import OwnLuns
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 from enforcer.model.deadlines import SECOND_NS
@@ -33,6 +33,41 @@ from enforcer.util.clock import boot_ns
 
 _BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
 _MEMBERS_INTERVAL_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes
+
+
+class OwnLuns:
+    """Sums up the devices of this node by their LUNs, as far as claims depend on them. No I/O."""
+
+    def __init__(self, devices: Devices) -> None:
+        self._devices = devices
+        self._cache_key: object = None
+        self.system = frozenset[str]()  # they need no proof
+        self.enforced = frozenset[str]()  # rules enforce on all that lies on them
+        self.seen: Mapping[str, frozenset[str]] = {}  # the other nodes that list a LUN, by any of its names
+        self.other_names: Mapping[str, set[str]] = {}
+
+    async def refresh(self) -> None:
+        """Update the summary if a device or another node's list has changed."""
+        devices = self._devices
+        if (
+            cache_key := (
+                devices.catalogue.changes,
+                devices.catalogue.guarding_changes,
+                devices.other_nodes.nodes_by_lun(),
+            )
+        ) == self._cache_key:
+            return
+        system, enforced, others = set[str](), set[str](), set[str]()
+        seen, other_names = {**devices.other_nodes.nodes_by_lun()}, dict[str, set[str]]()
+        async for known in in_batches(devices.known.values()):
+            luns = [each.lun for each in known.device.resources if each not in known.alias_resources]
+            (enforced if known.guarding.rule and known.guarding.enforced_by else others).update(luns)
+            system.update(luns if known.device.system else ())
+            if known.alias_resources and len({*luns}) == 1 and (nodes := known.facts.seen_by - {"?"}):
+                seen[luns[0]] = nodes
+                other_names.setdefault(luns[0], set()).update(each.lun for each in known.alias_resources)
+        self.system, self.enforced = frozenset(filter(can_be_claimed, system)), frozenset(enforced - others)
+        self.seen, self.other_names, self._cache_key = seen, other_names, cache_key
 
 
 class DiskClaimer:

@@ -12,13 +12,13 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from itertools import groupby
 
 from enforcer import __version__
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer
 from enforcer.daemon.health.coverage import CoverageResult, PolicyCoverage
-from enforcer.daemon.health.silences import SilenceTracker
 from enforcer.health import own, peers, standby, stranded
 from enforcer.model import node_state
 from enforcer.model.disks import disk_facts
@@ -33,6 +33,34 @@ from enforcer.util.json_fields import mapping, text
 log = logging.getLogger(__name__)
 _REFRESH_NS = 8_000_000_000  # between two refreshes of this node's own status, unless somebody asks
 _Standbys = Sequence[tuple[str, Sequence[Obstacle]]]
+
+_TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
+
+
+class SilenceTracker:
+    """Remembers when each other node fell silent, because no store keeps that."""
+
+    def __init__(self) -> None:
+        self.listening_since = datetime.now(UTC).strftime(_TIME_FORMAT)
+        self._records: Sequence[NodeRecord] = ()
+        self._live: set[str] = set()
+        self._noticed: dict[str, datetime | None] = {}
+
+    def on_records(self, records: Sequence[NodeRecord]) -> None:
+        """Note which other nodes are live in one read of the store."""
+        if records != self._records:
+            live = {record.holder.node for record in records if record.live}
+            silent = {record.holder.node for record in records} - live
+            self._noticed = {node: self._noticed_at(node) for node in silent}
+            self._records, self._live = records, live
+
+    def last_heard(self, node: str, session_s: float) -> str:
+        """Return the latest time at which a silent node can have renewed, or "" if it was never seen live."""
+        noticed = self._noticed_at(node)
+        return (noticed - timedelta(seconds=session_s)).strftime(_TIME_FORMAT) if noticed else ""
+
+    def _noticed_at(self, node: str) -> datetime | None:
+        return datetime.now(UTC) if node in self._live else self._noticed.get(node)
 
 
 class HealthReport:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from enforcer.daemon.offline.claims import is_claimed
+from enforcer.kernel.tables import open_pinned
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.orphaned_reservations import all_keys
 from enforcer.model.reservations.reservation import ReservationReport, ReservationType
@@ -19,8 +19,10 @@ from enforcer.storage.reservations import commands
 from enforcer.storage.reservations.commands import ReservationPort
 from enforcer.storage.reservations.keys import is_our_key, is_same_node, key_of_node, new_key
 from enforcer.storage.timed_calls import TimedCalls
+from enforcer.storage.usage.exclusive_open import probe_exclusive
 from enforcer.storage.usage.process_scans import SharedProcessScan
 from enforcer.storage.usage.scan import Usage
+from enforcer.util.errors import EnforcerError
 
 T = TypeVar("T")
 _READ_TIMEOUT_S = 8.0  # for a path's answer; then the next path is asked
@@ -117,3 +119,19 @@ def _unregister(keys: Collection[int], kind: ReservationType, spare: int, port: 
     except OSError as error:
         if error.errno != errno.ENOTEMPTY:  # the caller's next report shows what has stayed
             raise
+
+
+def is_claimed(disks: DiskAccess, pins: Path, dev: DevNum) -> bool:
+    """Return True if a device is claimed, or if that is uncertain.
+
+    It finds the uses that no list shows, such as ZFS or a filesystem after a lazy umount. A gate that is in force would
+    take an exclusive open for a use, so its counts are read instead.
+    """
+    if not (pins / "maps").exists():
+        return probe_exclusive(disks, dev) is not False
+    try:
+        tables = open_pinned(pins)
+        counts = tables.ledger.get(dev.to_kernel())
+    except (EnforcerError, OSError):
+        return True
+    return counts is not None and (counts.uses > counts.unpermitted or counts.inflight > 0)

@@ -14,14 +14,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
+import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
 from enforcer.daemon.devices.devices import Devices
-from enforcer.daemon.devices.reattach import reattach_device
 from enforcer.daemon.usage.idle_check import is_claimed
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.node import removals
@@ -139,7 +140,7 @@ class CutRecovery:
         """Try to get a disk or a controller back. A path that is down must not keep the others cut."""
         tries = self._missing.pop(removal, (0, 0))[0] + 1
         try:
-            await self._disks.ask(RESTORE_WAIT, removal.address, partial(reattach_device, self._disks.root, removal))
+            await self._disks.ask(RESTORE_WAIT, removal.address, partial(_reattach_device, self._disks.root, removal))
         except OSError as error:  # also TimeoutError, which says nothing
             if tries < MAX_TRIES:
                 self._missing[removal] = tries, boot_ns() + RETRY_NS
@@ -216,3 +217,25 @@ class CutRecovery:
         The kernel rescans the disk, which may be slow (store_state_field, drivers/scsi/scsi_sysfs.c).
         """
         (self._disks.root / "sys/block" / name / "device/state").write_text("running\n")
+
+
+def _reattach_device(root: Path, removal: Removal) -> None:
+    """Scan for the disk, or connect the controller. It waits for the storage. Raises OSError."""
+    if removal.kind is Kind.DISK:
+        host, *place = removal.address.split(":")
+        with contextlib.suppress(FileNotFoundError):  # its session was ended, and the next login scans by itself
+            _write(root / f"sys/class/scsi_host/host{host}/scan", " ".join(place))
+        return
+    try:
+        _write(root / "dev/nvme-fabrics", removal.address)
+    except OSError as error:
+        if error.errno != errno.EALREADY:
+            raise
+
+
+def _write(file: Path, line: str) -> None:
+    descriptor = os.open(file, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        os.write(descriptor, f"{line}\n".encode())
+    finally:
+        os.close(descriptor)

@@ -10,16 +10,19 @@ import base64
 import json
 import os
 import re
+import shutil
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
 
-from enforcer.install.kubernetes import plugin
+from enforcer.linux.processes.trusted_programs import untrusted_reason
 from enforcer.stores.http import certificates
-from enforcer.stores.kubernetes.connection.exec_plugin import TOKEN
+from enforcer.stores.kubernetes.connection.exec_plugin import PATH, TOKEN, ExecPlugin
 from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
+from enforcer.util.escape import for_terminal
+from enforcer.util.redact import only_program
 
 MAX_BYTES = 1 << 20
 _NODE = "system:node:"
@@ -34,6 +37,8 @@ _UNSUPPORTED_CREDENTIALS = {
 
 Table = Mapping[str, object]
 Pem = Path | bytes  # a file, or what is embedded
+
+_EXTENSION = "client.authentication.k8s.io/exec"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +87,7 @@ def read(file: Path, kubelet_env: Mapping[str, str] | None = None) -> Kubeconfig
         raise BadConfiguration(
             what, hint=f"check its content; then chown root {quote(str(file))}; chmod go-w {quote(str(file))}"
         )
-    return replace(access, exec_file=plugin.describe(file, user["exec"], cluster, kubelet_env or {}))
+    return replace(access, exec_file=_describe_plugin(file, user["exec"], cluster, kubelet_env or {}))
 
 
 def node_of(proof: str, user: str, groups: Sequence[str]) -> str:
@@ -199,3 +204,50 @@ def _node(file: Path, cert: Pem) -> str:
         what = cert if isinstance(cert, Path) else f"client-certificate-data in {file}"
         raise BadConfiguration(f"{what} holds no certificate", hint=_KUBECONFIG_HINT) from None
     return node_of(f"the certificate of {file}", user, groups)
+
+
+def _describe_plugin(file: Path, table: object, cluster: Mapping[str, object], kubelet_env: Mapping[str, str]) -> bytes:
+    """Build ``[store] exec_file`` from the exec plug-in ``table`` of ``file``, to run it as the kubelet does.
+
+    ``kubelet_env`` is the kubelet's environment, which the plug-in inherits there. It may name a proxy or a profile.
+    Raises EnforcerError, OSError.
+    """
+    settings = table if isinstance(table, dict) else {}
+    try:
+        plugin = ExecPlugin.parse(
+            {**settings, "cluster": _cluster_info(cluster) if settings.get("provideClusterInfo") else None}
+        )
+    except ValueError as error:
+        raise BadConfiguration(f"the exec plug-in in {file} {error}", hint="correct it, and run this again") from None
+    program = _find_program(file, plugin.program, kubelet_env)
+    named = f"the exec plug-in {for_terminal(only_program(program or plugin.program))} of {file}"
+    if not program or not os.path.lexists(program):
+        hint = for_terminal(str(settings.get("installHint") or "install it, or give its absolute path as command"), 400)
+        raise PrerequisiteMissing(f"{named} is not there", hint=hint)
+    if why := untrusted_reason(program):
+        raise BadConfiguration(f"{named} {why}", hint="make it a program that only root can change or replace")
+    try:
+        return replace(plugin, program=program, env={**kubelet_env, **plugin.env}).as_json()
+    except (TypeError, ValueError, RecursionError):
+        raise BadConfiguration(f"the cluster in {file} cannot be written as JSON", hint="correct it") from None
+
+
+def _find_program(file: Path, command: str, kubelet_env: Mapping[str, str]) -> str:
+    """Find the plug-in's program, or return "".
+
+    As in client-go, the plug-in's own ``env`` does not count. A link stays, because its name may be the verb.
+    """
+    if "/" in command:
+        return os.path.normpath(file.absolute().parent / command)
+    places = kubelet_env.get("PATH") or f"{PATH}:{os.environ.get('PATH', '')}"
+    return shutil.which(command, path=":".join(filter(os.path.isabs, places.split(":")))) or ""
+
+
+def _cluster_info(cluster: Mapping[str, object]) -> dict[str, object]:
+    """The cluster for ``provideClusterInfo`` (client-go, rest/exec.go). Each run adds the authorities of its day."""
+    info = {key: cluster[key] for key in ("server", "tls-server-name", "disable-compression") if cluster.get(key)}
+    extensions = cluster.get("extensions")
+    for each in extensions if isinstance(extensions, list) else ():
+        if isinstance(each, dict) and each.get("name") == _EXTENSION:
+            info["config"] = each.get("extension")
+    return info

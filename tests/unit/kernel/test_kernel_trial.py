@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.kernel import load_log, program, protection, trial
+from enforcer.kernel import program, protection, trial
 from enforcer.kernel.libbpf import library
 from enforcer.kernel.prerequisites import Prerequisite
 
@@ -37,14 +37,14 @@ LOGS = {
 
 @pytest.mark.parametrize("log", LOGS, ids=list(LOGS.values()))
 def test_the_reason_is_found_in_the_log(log: str) -> None:
-    assert load_log.find_reason(f"libbpf: loading object\n{log}libbpf: failed to load object\n") == LOGS[log]
+    assert program.reason_in_load_log(f"libbpf: loading object\n{log}libbpf: failed to load object\n") == LOGS[log]
 
 
 def test_pieces_of_logs_give_at_most_one_line() -> None:
     chance = random.Random(1)
     for _ in range(500):
         pieces = [log[chance.randrange(20) : chance.randrange(300)] for log in chance.choices(list(LOGS), k=3)]
-        assert "\n" not in load_log.find_reason("".join(pieces))
+        assert "\n" not in program.reason_in_load_log("".join(pieces))
 
 
 def test_the_end_of_a_long_message_of_libbpf_is_kept() -> None:

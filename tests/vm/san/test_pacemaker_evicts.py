@@ -9,7 +9,7 @@ import sys
 import pytest
 from lab_reserved import fails, filesystems, paused, writer, writers
 
-from enforcer.cli.fence_enforcer.metadata import METADATA
+from enforcer.cli.fence_enforcer.main import METADATA
 from tools.lab import pace
 from tools.lab.machines.images import CHECKOUT
 from tools.lab.san.reserved import ReservedSan

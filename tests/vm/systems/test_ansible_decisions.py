@@ -11,11 +11,11 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from lab_ansible_site import NODES, PACKAGE_MODULE, PASSWORD, SCRIPTS, STATUS, Site, copy_role
 
 from enforcer.cli.setup import etcd_checks
 from enforcer.policy.editing.generate import LEASE_DEFAULTS
 from enforcer.settings import Settings
-from tests.vm.systems.lab_ansible_site import NODES, PACKAGE_MODULE, PASSWORD, SCRIPTS, STATUS, Site, copy_role
 from tools.lab.systems import ansible
 
 RULE = '[[rule]]\nid = "san"\n'

@@ -41,7 +41,7 @@ from enforcer.keeper.watchdog_feeding import has_guarded_use
 from enforcer.kernel.tables import open_pinned
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.daemon.offline.claims import is_claimed
+from enforcer.daemon.offline.lun_keys import is_claimed
 pins, number = Path("/sys/fs/bpf/enforcer"), os.stat(path).st_rdev
 dev = DevNum(os.major(number), os.minor(number))
 result = [has_guarded_use(open_pinned(pins)), is_claimed(DiskAccess(), pins, dev)]

@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.guard.guard_leases import GuardLease, GuardLeaseState, covers_extents, most_specific
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.pool_members import PoolMembers
-from enforcer.daemon.devices.scratch import ENTRIES, ScratchDevices
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.kernel.selftest import SCRATCH, TABLE_ERRNO
 from enforcer.kernel.tables import Tables
 from enforcer.model.disks.resource import Device, DevNum, ResourceId, ResourceSet
 from enforcer.model.disks.volumes import METADATA, child_resource
+from enforcer.model.intent import Effect
 from enforcer.policy.match import rules_for_device
 from enforcer.policy.prepare import must_see_mounts
 
@@ -28,6 +30,40 @@ _NOTHING = ResourceSet()
 _LOCAL = int(GuardFlag.LOCAL)
 # Not SAS: an array can put another LUN behind a disk, and only a read of the disk shows that.
 _LOCAL_TRANSPORTS = frozenset({"local"})
+
+_SCRATCH_ENTRIES = {
+    Effect.PERMIT: abi.GuardTableEntry(state=abi.GuardState.UNGUARDED),
+    Effect.REFUSE: abi.GuardTableEntry(
+        abi.GuardState.FREE, abi.GuardFlag.LOOP | abi.GuardFlag.LOOP_REFUSE, -TABLE_ERRNO
+    ),
+}
+
+
+class ScratchDevices:
+    """Registry of the self-test's scratch devices.
+
+    Only a loop device on the test's memory can be one. So no disk is ever taken out of the policy.
+    """
+
+    def __init__(self) -> None:
+        self._effects: dict[DevNum, Effect] = {}
+
+    def set_effect(self, dev: DevNum, effect: Effect) -> bool:
+        """Set the effect for as long as the device is a scratch device. False if it is none."""
+        self._effects[dev] = effect
+        return self.effect(dev) is not None
+
+    def effect(self, dev: DevNum | None) -> Effect | None:
+        """Return the effect for a scratch device, or None for any other device."""
+        if dev is None or dev not in self._effects:
+            return None
+        try:
+            if Path(f"/sys/dev/block/{dev}/loop/backing_file").read_bytes() == f"/memfd:{SCRATCH} (deleted)\n".encode():
+                return self._effects[dev]
+        except OSError:
+            pass  # the test is over
+        del self._effects[dev]
+        return None
 
 
 class GuardTable:
@@ -125,7 +161,7 @@ class GuardTable:
     def build_entry(self, known: KnownDevice) -> abi.GuardTableEntry:
         """Build the entry of a device from the current state."""
         if (effect := self.scratch.effect(known.device.dev)) is not None:
-            return ENTRIES[effect]
+            return _SCRATCH_ENTRIES[effect]
         guarding = known.guarding
         if not guarding.guarded and not (known.device.system and self._is_closing(known)):
             marks = GuardFlag.UNSTARTED if known.is_unstarted_array else _LOCAL if self._is_local(known) else 0

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.cli.doctor import node_checks, selinux_check
+from enforcer.cli.doctor import node_checks
 from enforcer.frontend.control_client import ControlClient
 from enforcer.linux import selinux
 
@@ -31,7 +31,7 @@ def load(fs: Path, *, kernel: str = KERNEL, enforce: str = "1", mls: str = "1") 
 def found(tmp_path: Path, options: str, place: str = "upcall/served") -> tuple[bool, str, str] | None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text(f"40 25 0:51 / /run/enforcer/{place} rw,nosuid,nodev - fuse enforcer rw,{options}\n")
-    return selinux_check.finding(Path("/run/enforcer"), mounts)
+    return node_checks.selinux_finding(Path("/run/enforcer"), mounts)
 
 
 def test_doctor_names_selinux_only_where_a_policy_is_loaded(fs: Path, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from enforcer.umount.users.kernel_uses import KernelUse, KernelUseKind
 from enforcer.umount.users.namespaces import MountNamespace
 from enforcer.umount.users.processes import ProcessScanResult, ProcessUse
 from enforcer.umount.users.subject import ExpandedSubject, NamespaceMounts
-from enforcer.umount.users.unnamed import UnnamedUses
+from enforcer.umount.users.use_report import UnnamedUses
 from tools.rig.disks import LabDisks
 
 MAP = DevNum(253, 3)
