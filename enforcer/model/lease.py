@@ -162,7 +162,7 @@ class Denied:
     remedy: str = ""  # the command to type, where there is one
     veto: str = ""  # the store granted it, and this kind of mark on the disk objects
     unread: bool = False  # nothing objects, but a disk could not be read
-    join_wait_reason: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
+    waited_to_join: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon publish
     ends_with_session: bool = False  # those nodes block only while they have a session, which outlasts a death

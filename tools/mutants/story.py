@@ -164,7 +164,7 @@ ERRNO = (
         "        except TimeoutError:\n"
         "            if self._joining is not None and self._joining.is_waiting:\n"
         '                return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try '
-        'again", join_wait_reason=True)\n'
+        'again", waited_to_join=True)\n'
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'
         '            return Denied(LeaseStatus.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"

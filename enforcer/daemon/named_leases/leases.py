@@ -200,7 +200,7 @@ class NamedLeases:
                 return outcome
             entry.uncertain = outcome.status is not LeaseStatus.ELSEWHERE
             joining = self._joining()  # the store may have noticed a new session only in this call
-            if (was_joining or joining) and not outcome.blocking and (outcome.join_wait_reason or not joining):
+            if (was_joining or joining) and not outcome.blocking and (outcome.waited_to_join or not joining):
                 continue  # the time went to joining, which takes one ttl at most
             if outcome.blocking and await self._blockers.check_fenced(outcome.blocking):
                 continue

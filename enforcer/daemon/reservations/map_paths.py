@@ -213,7 +213,7 @@ class MapPaths:
             new = [path for path in paths if path.dev not in live and not await self._has_kept_key(ports, path)]
             if ports.nvme or not new:
                 return ""
-            if member.join_wait_reason:
+            if member.is_joining:
                 async with member.lock:
                     pass
             entry = await _own_entry(member)

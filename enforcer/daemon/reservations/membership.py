@@ -70,7 +70,7 @@ class Membership:
         # When it last joined, evicted or left; None if the storage was silent.
         self.last_report: ReservationReport | None = None
         self.evicted: tuple[RosterMember, ...] = ()  # the other boots that may still try to write
-        self.join_wait_reason = False  # it is about to become a writer
+        self.is_joining = False  # it is about to become a writer
         self._probed = False
         self._owes_reset = False  # for a key that was removed, and that the roster does not know
 
@@ -146,7 +146,7 @@ class Membership:
         await self.ports.await_last_move()
         if self.ports.has_pending_move:
             return JoinStep(JoinOutcome.REFUSED, UNANSWERED)
-        progress, self.join_wait_reason = JoinProgress(), bool(goal.leases)
+        progress, self.is_joining = JoinProgress(), bool(goal.leases)
         # All callers wait for one eviction, so a lost answer must not use up its time. A slow store gets the rest.
         may_retry = bool(goal.victims)
         method = self.eviction_method()
@@ -200,7 +200,7 @@ class Membership:
                 self.unsupported_reason or describe_error(error),
             )
         finally:
-            self.join_wait_reason = False
+            self.is_joining = False
         return JoinStep(JoinOutcome.REFUSED, "it changes hands again and again")
 
     async def await_joiners(self) -> None:

@@ -223,7 +223,7 @@ class EtcdStore(
                 return await self._acquire(claims, facts, budget_s)
         except TimeoutError:
             if self._joining is not None and self._joining.is_waiting:
-                return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try again", join_wait_reason=True)
+                return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try again", waited_to_join=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(LeaseStatus.UNKNOWN, reason, remedy="enforcer doctor")
         except EnforcerError as error:

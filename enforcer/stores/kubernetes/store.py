@@ -131,7 +131,7 @@ class KubernetesStore(
             self._reader.sweep_soon()
             if self._grants.is_waiting and (why := self.join_wait_reason):
                 remedy = "try again" if self.readiness.reached_since_ns() else f"try again; {WEBHOOK}"
-                return Denied(LeaseStatus.UNKNOWN, why, remedy=remedy, join_wait_reason=True)
+                return Denied(LeaseStatus.UNKNOWN, why, remedy=remedy, waited_to_join=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(LeaseStatus.UNKNOWN, reason, remedy=f"{DIAGNOSE_HINT}; {WEBHOOK}")
         except EnforcerError as error:

@@ -375,7 +375,7 @@ async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court
     async def first_call(*_: object, **__: object) -> Denied:
         del store.acquire
         store.join_wait_reason = "this node has just reached the lease store"
-        return Denied(LeaseStatus.UNKNOWN, "in other words", join_wait_reason=True)
+        return Denied(LeaseStatus.UNKNOWN, "in other words", waited_to_join=True)
 
     store.acquire = first_call
     names = NamedLeases(LeaseClient(store, ME, lambda: None, multi_attached=None), tmp_path, None, lambda *_: None)
