@@ -23,7 +23,8 @@ from enforcer.revoker.disks import COUNTS
 from enforcer.umount import for_caller
 
 RUN_AS_MODULES = (
-    *("boot.main", "cli.main", "cli.ocf_lease", "chart.pod", "chart.visit", "chart.installer"),
+    *("boot.main", "boot.home", "boot.seal_commands"),
+    *("cli.main", "cli.ocf_lease", "chart.pod", "chart.visit", "chart.installer"),
     *("daemon.main", "keeper.main", "revoker.main", "daemon._gate_gone", "umount.for_caller"),
     *(f"install.{name}" for name in ("_sanlock_name", "package", "reloading", "unlabel", "lock_space", "_off_boot")),
 )
