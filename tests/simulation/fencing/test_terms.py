@@ -242,7 +242,10 @@ def test_only_a_member_that_stays_vouches_for_a_lun(fate):
         sleep(TTL_S + 2)
         if fate == "retired":
             ask(one, "node-retire", node=two.name)
-        assert works(site, "mount", disk=1) == (fate == "silent")
+        if fate == "silent":
+            assert works(site, "mount", disk=1)
+        else:  # the mark of a move refuses it too, so only the reason shows this check
+            assert "no other node of the cluster" in refusal(site, "mount", disk=1)["reason"]
         assert works(site, "open"), "a holder goes on"
         _name_another_cluster(one, "smi", "sim")
         ask(one, "policy-reload")
