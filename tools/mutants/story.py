@@ -159,7 +159,7 @@ ERRNO = (
     ),
     Mutant(
         "store-out-of-reach-permits",
-        "A store out of reach refuses, and the record says so.",
+        "A store out of reach grants nothing.",
         "enforcer/stores/etcd/store.py",
         "        except TimeoutError:\n"
         "            if self._joining is not None and self._joining.is_waiting:\n"
@@ -170,10 +170,12 @@ ERRNO = (
         "        except EnforcerError as error:\n"
         "            return Denied.from_error(error)\n",
         "        except (TimeoutError, EnforcerError):\n"
-        "            me, snapshot, none = self.holder, utc_now(), Guarantee.NONE\n"
-        "            mine = (Lease(c.resource, c.mode, me, 1, snapshot, none, {}) for c in claims)\n"
+        "            me, now, none = self.holder, utc_now(), Guarantee.NONE\n"
+        "            mine = (Lease(c.resource, c.mode, me, 1, now, none, {}) for c in claims)\n"
         "            return Granted(1, tuple(mine), True)\n",
-        f"{REFUSED}::test_a_store_out_of_reach_refuses_and_says_so",
+        # In a whole node, other checks need the store too, and refuse first.
+        "tests/stores/conformance/test_store_conformance_faults.py::"
+        "test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost",
     ),
 )
 
