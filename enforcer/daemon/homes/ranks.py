@@ -15,9 +15,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 
 from enforcer.boot.fstab.homes import HomeNote
 from enforcer.daemon.homes.stacks import HeldStack
+from enforcer.daemon.homes.use_index import UseIndex
 from enforcer.model.disks.disk_facts import HOME, uses_in
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
@@ -73,15 +75,20 @@ class PeerRanks:
     def later_user(
         self, stack: HeldStack, home: HomeNote, leases: Collection[HeldLease], grants: Mapping[str, tuple[str, int]]
     ) -> str:
-        """Name a node that has used a stack since this one did, or return ""."""
+        """Name a node that has used a stack since this one did, or return "". ``leases`` are those of the stack."""
         mine = (-home.rank, self._me.node)  # of equal ranks, the first name wins
         higher = [(-rank, node) for node, rank in self.ranks(stack).items() if (-rank, node) < mine]
         if higher:
             return min(higher)[1]
         writers = (x.lease for x in leases if x.lease.mode is not Mode.PR and self.is_other(x.lease.holder))
-        users = [lease.holder.node for lease in writers if stack.meets(lease.resource)]
+        users = [lease.holder.node for lease in writers]
         last_grants = (grants[lun] for lun in sorted(stack.own_luns) if lun in grants)
         users += (node for node, token in last_grants if token > home.token and node != self._me.node)
-        for record in self._records if home.rank == IDLE else ():
-            users += (record.holder.node for use in uses_in(record.luns) if stack.meets(use.resource))
+        if home.rank == IDLE:
+            users += self._unleased.of_stack(stack)
         return next((node for node in users if node not in self._publish_all), "")
+
+    @cached_property
+    def _unleased(self) -> UseIndex[str]:
+        """The nodes of the uses without a lease."""
+        return UseIndex((use.resource, x.holder.node) for x in self._records for use in uses_in(x.luns))

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from enforcer.boot.fstab.layers import BCACHE, MD, VOLUME, HeldLayer
 from enforcer.boot.hold import udev
@@ -50,22 +51,44 @@ class HeldStack:
         groups = {f"vg:{name.partition('/')[0]}" for name in self.volumes}
         return (*sorted(groups), *sorted(f"lv:{name}" for name in self.volumes))
 
-    def meets(self, resource: ResourceId) -> bool:
-        """Return True if the lease of a resource is for a use of this stack, or of its disks."""
-        return not volumes.is_change(resource) and any(map(resource.overlaps, self.resources))
 
-    def running(self, devices: Catalogue, root: Path) -> list[Device]:
-        """List its devices and all that lie on them, if it runs here."""
-        above = {each.dev: each for dev in self.members for each in devices.above(dev)}
-        if self.kind is MemberKind.BCACHE:  # no device lies on a cache
-            registered = (dev for dev in self.members if (root / f"sys/dev/block/{dev}/bcache").exists())
-            own = [known.device for dev in registered if (known := devices.known.get(dev))]
-        elif self.kind is MemberKind.MD:
-            own = [each for each in above.values() if each.name.startswith("md")]
+class RunningStacks:
+    """Finds the devices of the stacks that run here. It is valid until the catalogue changes."""
+
+    def __init__(self, devices: Catalogue, root: Path) -> None:
+        self._devices, self._root = devices, root
+        self._volumes: dict[frozenset[DevNum], dict[str | None, list[Device]]] = {}  # by a group's members, and name
+
+    def devices_of(self, stack: HeldStack) -> list[Device]:
+        """List the devices of a stack and all that lie on them, if it runs here."""
+        if stack.kind is MemberKind.BCACHE:  # no device lies on a cache
+            registered = (dev for dev in stack.members if (self._root / f"sys/dev/block/{dev}/bcache").exists())
+            own = [known.device for dev in registered if (known := self._devices.known.get(dev))]
+        elif stack.kind is MemberKind.MD:
+            own = [each for each in self._above(stack.members) if each.name.startswith("md")]
         else:
-            own = [each for each in above.values() if volumes.volume_name(each) in self.volumes]
+            by_name = self._volumes_on(stack.members)
+            own = [each for name in stack.volumes for each in by_name.get(name, ())]
         numbers = {each.dev for each in own}
-        return [*own, *(x for x in above.values() if x.dev not in numbers and not numbers.isdisjoint(x.below))]
+        return [*own, *(each for each in self._above(numbers) if each.dev not in numbers)]
+
+    def _above(self, numbers: Iterable[DevNum]) -> Iterable[Device]:
+        return {each.dev: each for dev in numbers for each in self._devices.above(dev)}.values()
+
+    def _volumes_on(self, members: frozenset[DevNum]) -> dict[str | None, list[Device]]:
+        if members not in self._volumes:
+            by_name = self._volumes[members] = {}
+            for each in self._above(members):
+                by_name.setdefault(volumes.volume_name(each), []).append(each)
+        return self._volumes[members]
+
+
+class _GroupLayout(NamedTuple):
+    """What the stacks of one group share. Each key is the UUID of a physical volume."""
+
+    group: VolumeGroupMetadata
+    places: dict[str, frozenset[ResourceId]]
+    names: dict[str, set[str]]  # of the volumes on it, except the spare of the pools
 
 
 class HeldStacks:
@@ -98,11 +121,12 @@ class HeldStacks:
     def _divide(self, stack: EnforcedStack) -> Iterator[HeldStack]:
         if stack.metadata is not None:
             group = stack.metadata.group
+            layout = self._layout(stack, group)
             if is_leased_whole(self._survey, self._listing, stack):
-                yield self._stack_of_volumes(stack, group, None, [*stack.enforced])
+                yield self._stack_of_volumes(stack, layout, None, [*stack.enforced])
             else:
                 for base, tied in _by_base(stack.metadata, stack.active).items():
-                    yield self._stack_of_volumes(stack, group, group.volumes[base], tied)
+                    yield self._stack_of_volumes(stack, layout, group.volumes[base], tied)
         elif stack.kind is not MemberKind.LVM:
             yield self._stack_of_members(stack)
 
@@ -127,18 +151,26 @@ class HeldStacks:
             device=self._path_of_array(stack),
         )
 
+    def _layout(self, stack: EnforcedStack, group: VolumeGroupMetadata) -> _GroupLayout:
+        layout = _GroupLayout(group, {}, {})
+        for dev, member in stack.members.items():
+            label = member.uuid.replace("-", "")
+            layout.places[label] = self._disks([dev]).union(layout.places.get(label, ()))
+        for volume in group.volumes.values():
+            for label in () if volume.name.endswith("_pmspare") else volume.disks():
+                layout.names.setdefault(label, set()).add(volume.name)
+        return layout
+
     def _stack_of_volumes(
-        self, stack: EnforcedStack, group: VolumeGroupMetadata, base: Volume | None, tied: list[Volume]
+        self, stack: EnforcedStack, layout: _GroupLayout, base: Volume | None, tied: list[Volume]
     ) -> HeldStack:
         """Build the stack of some volumes. Without ``base``, the group is leased whole."""
-        labels = {dev: member.uuid.replace("-", "") for dev, member in stack.members.items()}
-        places = {label: self._disks([dev]) for dev, label in labels.items()}
+        group, places = layout.group, layout.places
         parts = group.tied_to(tied)
         used = {label for part in parts for label in part.disks()}
         own = {each.name for each in parts}
-        others = (x for x in group.volumes.values() if x.name not in own and not x.name.endswith("_pmspare"))
-        shared = {label for each in others for label in each.disks()}
-        disks = self._disks(dev for dev, label in labels.items() if label in used or base is None)
+        shared = {label for label in used if not layout.names.get(label, set()) <= own}
+        disks = frozenset(disk for label in (used if base else places) for disk in places.get(label, ()))
         named = {f"{group.name}/{each.name}": each for each in tied}
         starting = (item for item in named.items() if self._exposure.udev_would_start(stack, [item[1]]))
         return HeldStack(

@@ -21,11 +21,12 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.homes import managers, ranks
 from enforcer.daemon.homes.managers import KUBELET, ManagerUndecided, StackManagers
 from enforcer.daemon.homes.ranks import IDLE, OPEN, PeerRanks
-from enforcer.daemon.homes.stacks import HeldStack, HeldStacks
+from enforcer.daemon.homes.stacks import HeldStack, HeldStacks, RunningStacks
+from enforcer.daemon.homes.use_index import UseIndex
 from enforcer.daemon.homes.users import StackUsers
 from enforcer.daemon.leases.leases import Leases
 from enforcer.linux.files import atomic_file
-from enforcer.model.disks.resource import Device, Mode
+from enforcer.model.disks.resource import Device, DevNum, Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 
 log = logging.getLogger(__name__)
@@ -72,7 +73,8 @@ class HomeTracker:
     def running(self) -> dict[str, list[Device]]:
         """Return the devices of each stack that runs here."""
         if self._running[0] != self._devices.catalogue.changes:
-            found = ((key, stack.running(self._devices.catalogue, self._root)) for key, stack in self.stacks.items())
+            here = RunningStacks(self._devices.catalogue, self._root)
+            found = ((key, here.devices_of(stack)) for key, stack in self.stacks.items())
             self._running = self._devices.catalogue.changes, {key: devices for key, devices in found if devices}
         return self._running[1]
 
@@ -99,7 +101,9 @@ class HomeTracker:
                 self.give_up(key, "its disks hold it no more, or it is not held")
         self._note_running()
         await self.write()  # first, because a manager or systemd may be slow to answer
-        await asyncio.gather(*map(self._ask_managers, self.running()))
+        if running := self.running():
+            of_pods = await asyncio.to_thread(self._managers.pod_devices)
+            await asyncio.gather(*(self._ask_managers(key, of_pods) for key in running))
         self._note_running()
         await self._note_users(recheck=True)
         await self.write()
@@ -113,8 +117,11 @@ class HomeTracker:
 
     async def on_leases(self, leases: Collection[HeldLease]) -> None:
         """Forget the stacks that another node has used since."""
-        for key in self.homes.keys() & self.stacks.keys() - self.running().keys():
-            if node := self._peer_ranks().later_user(self.stacks[key], self.homes[key], leases, {}):
+        stopped = self.homes.keys() & self.stacks.keys() - self.running().keys()
+        index = UseIndex((each.lease.resource, each) for each in (leases if stopped else ()))
+        for key in stopped:
+            stack = self.stacks[key]
+            if node := self._peer_ranks().later_user(stack, self.homes[key], index.of_stack(stack), {}):
                 self.give_up(key, f"{node} has used it last")
 
     async def keep_written(self) -> None:
@@ -191,10 +198,10 @@ class HomeTracker:
             return starter or home.manager
         return self._configured[key] or (starter if not self._managers.can_ask(starter) else "")
 
-    async def _ask_managers(self, key: str) -> None:
+    async def _ask_managers(self, key: str, of_pods: set[DevNum]) -> None:
         stack = self.stacks[key]
         devices = {*stack.members, *(each.dev for each in self.running().get(key, ()))}
-        if not devices.isdisjoint(await asyncio.to_thread(self._managers.pod_devices)):
+        if not devices.isdisjoint(of_pods):
             self._configured[key] = KUBELET
             return
         with contextlib.suppress(ManagerUndecided):

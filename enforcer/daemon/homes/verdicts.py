@@ -17,6 +17,7 @@ from enforcer.daemon.homes.managers import ManagerUndecided, StackManagers
 from enforcer.daemon.homes.ranks import PeerRanks
 from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.daemon.homes.tracker import HomeTracker
+from enforcer.daemon.homes.use_index import UseIndex
 from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.store_health import StoreHealth
@@ -117,10 +118,10 @@ class HomeStackVerb:
         return StartVerdict("its disks", NOTHING if home.missed else DISKS)
 
     async def _judge_by_store(self, stack: HeldStack, home: HomeNote, now: _StoreContents) -> StartVerdict:
-        key, peers = stack.key, now.peers
-        if node := peers.later_user(stack, home, now.leases, now.grants):
+        key, peers, leases = stack.key, now.peers, now.leases.of_stack(stack)
+        if node := peers.later_user(stack, home, leases, now.grants):
             return self._give_up(key, f"{node} has used it last")
-        held = [x for x in now.leases if stack.meets(x.lease.resource) and not self._client.is_mine(x)]
+        held = [x for x in leases if not self._client.is_mine(x)]
         others = tuple(x for x in held if peers.is_other(x.lease.holder) and not _is_gone_reader(x))
         if others:
             return self._judge_held(stack, others, peers)
@@ -152,7 +153,7 @@ class HomeStackVerb:
 
 class _StoreContents(NamedTuple):
     peers: PeerRanks
-    leases: tuple[HeldLease, ...]
+    leases: UseIndex[HeldLease]
     grants: Mapping[str, tuple[str, int]]
 
 
@@ -171,7 +172,8 @@ class _LazyStoreRead:
                 reader: StoreReader = await read_snapshot(self._client.store)
                 # First: a rank comes after its lease.
                 leases, grants = await reader.leases(), await reader.last_grants()
-                self._found = _StoreContents(PeerRanks(await reader.nodes(), self._client.me), leases, grants)
+                index = UseIndex((each.lease.resource, each) for each in leases)
+                self._found = _StoreContents(PeerRanks(await reader.nodes(), self._client.me), index, grants)
             return self._found
 
 

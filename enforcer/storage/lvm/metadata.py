@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, NamedTuple
 
 from enforcer.util.errors import EnforcerError
@@ -63,7 +63,7 @@ class Volume:
         return {uuid for segment in self.segments for uuid, _ in segment.areas if uuid}
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class VolumeGroupMetadata:
     """The metadata of a volume group, in one of its versions."""
 
@@ -92,17 +92,22 @@ class VolumeGroupMetadata:
 
         A snapshot is tied to its origin.
         """
+        found = {volume.name: volume for volume in volumes}
+        pending = list(found)
+        while pending:
+            new = {user.name: user for user in self._users.get(pending.pop(), ()) if user.name not in found}
+            found |= new
+            pending += new
+        return list({part.name: part for volume in found.values() for part in self.parts(volume)}.values())
+
+    @cached_property
+    def _users(self) -> dict[str, list[Volume]]:
+        """The volumes that are made of a volume, by its name."""
         users: dict[str, list[Volume]] = {}
         for volume in self.volumes.values():
             for name in volume.made_of:
                 users.setdefault(name, []).append(volume)
-        found = {volume.name: volume for volume in volumes}
-        pending = list(found)
-        while pending:
-            new = {user.name: user for user in users.get(pending.pop(), ()) if user.name not in found}
-            found |= new
-            pending += new
-        return list({part.name: part for volume in found.values() for part in self.parts(volume)}.values())
+        return users
 
 
 def parse(text: bytes) -> VolumeGroupMetadata:
