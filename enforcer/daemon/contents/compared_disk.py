@@ -15,6 +15,7 @@ The random word of a question proves that the reading in its answer is fresh, an
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -64,6 +65,27 @@ class PeerDisk(NamedTuple):
     node: str
     live: bool
     content: DiskContent
+
+
+class PeerDisks:
+    """The disks of all other nodes, in which each local disk finds its own without a look at the rest."""
+
+    def __init__(self, peers: Sequence[PeerDisk]) -> None:
+        self._peers = peers
+        self._by_uuids: dict[str, list[int]] = {}
+        self._by_name: dict[str, list[int]] = {}
+        self.wwns: dict[str, str] = {}  # by content name
+        for place, (_, _, content) in enumerate(peers):
+            self._by_uuids.setdefault(content.uuids, []).append(place)
+            if content.name:
+                self._by_name.setdefault(content.name, []).append(place)
+                if content.world_wide:
+                    self.wwns[content.name] = content.hardware
+
+    def maybe_same_as(self, mine: DiskContent) -> list[PeerDisk]:
+        """List the disks that may be this one, in their first order."""
+        places = sorted({*self._by_uuids.get(mine.uuids, ()), *self._by_name.get(mine.name, ())})
+        return [self._peers[place] for place in places if mine.may_be_same(self._peers[place].content)]
 
 
 class ComparedDisk:
@@ -117,7 +139,7 @@ class ComparedDisk:
             copies=tuple(each for each in record.copies if each in silent)[:_MAX_TOKENS],
         )
 
-    def on_snapshot(self, peers: Sequence[PeerDisk], leased: Leased, *, is_used: bool) -> None:
+    def on_snapshot(self, peers: PeerDisks, leased: Leased, *, is_used: bool) -> None:
         """Process a snapshot of the store.
 
         ``peers`` are all disks of other nodes, and ``leased`` the leases that those nodes hold.
@@ -220,18 +242,18 @@ class ComparedDisk:
             self._digest_before_question = digest
         self._digest = digest
 
-    def _select_possible(self, peers: Sequence[PeerDisk]) -> list[PeerDisk]:
+    def _select_possible(self, peers: PeerDisks) -> list[PeerDisk]:
         """Select the peers that may be this disk.
 
         A disk has the WWN of any disk with its name, so a snapshot does not join them.
         """
         mine = self._entry._replace(uuids=self.record.uuids, name=self.record.name)
-        wwns = {x.name: x.hardware for x in (*(each.content for each in peers), mine) if x.world_wide and x.name}
+        wwns = ChainMap({mine.name: mine.hardware} if mine.world_wide and mine.name else {}, peers.wwns)
 
         def wwn(content: DiskContent) -> str:
             return content.hardware if content.world_wide else wwns.get(content.name, "")
 
-        found = (each for each in peers if mine.may_be_same(each.content))
+        found = peers.maybe_same_as(mine)
         return [x for x in found if self._shares_name(x) or len({wwn(mine), wwn(x.content)} - {""}) < 2]
 
     def _candidates(self) -> list[PeerDisk]:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, Leased, PeerDisk
+from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, Leased, PeerDisk, PeerDisks
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.record_file import ComparisonFile
@@ -63,6 +63,7 @@ class DiskComparer:
         # By node: its entries, and those read.
         self._peer_entries: dict[str, tuple[tuple[str, ...], list[DiskContent]]] = {}
         self._peers: list[PeerDisk] = []
+        self._are_peers_world_wide = True
         self._leased: Leased = ()
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
         self._checked_s: dict[str, float] = {}  # by name: when the last check with it began
@@ -108,7 +109,7 @@ class DiskComparer:
 
     def _is_mixed(self) -> bool:
         """Return True if a disk with a WWN may have to be compared. On a plain SAN, none is."""
-        return self._nearby or not all(each.content.world_wide for each in self._peers)
+        return self._nearby or not self._are_peers_world_wide
 
     async def choose(self, reader: StoreReader) -> None:
         """Read what the other nodes ask for, or have answered. Raises StoreUnavailable."""
@@ -203,6 +204,7 @@ class DiskComparer:
             PeerDisk(node, node in live, x) for node, (_, contents) in self._peer_entries.items() for x in contents
         ]
         self._peers = await self._lifetimes.update_peers(self._peers, peers, others)
+        self._are_peers_world_wide = all(each.content.world_wide for each in self._peers)
         new = [each.content for each in self._peers if each.content.uuids not in known]
         for each in self._tracked.all.values() if new else ():
             is_late = not each.own.world_wide or not all(content.world_wide for content in new)
@@ -216,9 +218,10 @@ class DiskComparer:
         self._notify_disks()
 
     def _notify_disks(self) -> None:
+        peers = PeerDisks(self._peers)
         for each, disk in self._disks():
             is_needed = bool(self._peers) or not disk.is_private
-            disk.on_snapshot(self._peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
+            disk.on_snapshot(peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
 
     def _disks(self) -> Iterator[tuple[TrackedDisk, ComparedDisk]]:
         return ((each, each.publishable) for each in self._tracked.all.values() if each.publishable)
