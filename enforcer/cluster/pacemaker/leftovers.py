@@ -7,6 +7,7 @@ A *leftover* is one that exists all the same.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
@@ -14,7 +15,7 @@ from xml.etree.ElementTree import Element
 
 from enforcer.cluster.pacemaker.pacemaker_configuration import STORED, ManagedResource
 from enforcer.cluster.pacemaker.pacemaker_resources import ClusterContext
-from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode
+from enforcer.cluster.pacemaker.pacemaker_state import ClusterState, PacemakerNode, ResourceInstance
 from enforcer.cluster.pacemaker.pacemaker_xml import UnreadableOutput, child, parse
 from enforcer.model.disks.resource import DevNum
 
@@ -52,16 +53,19 @@ def filesystems(context: ClusterContext) -> ManagedFilesystems | None:
     state, me = context.state, context.me
     if me is None:
         return None
+    instances: dict[str, list[ResourceInstance]] = {}
+    for each in state.running:
+        instances.setdefault(each.id, []).append(each)
     found: dict[DevNum, list[tuple[ResourceStatus, str]]] = {}
     for managed in filter(_is_exclusive_filesystem, context.configuration.managed):
         for site in filter(None, map(context.locate, managed.devices)):
-            found.setdefault(site.dev, []).append((_status(state, me, managed), managed.id))
+            found.setdefault(site.dev, []).append((_status(state, me, instances.get(managed.id, ())), managed.id))
     # While another resource runs on the device, such as an export, the use may be that one's.
     active = {each.id for each in state.running if me.name in each.nodes}
     for other in (x for x in context.configuration.managed if x.id in active and not _is_exclusive_filesystem(x)):
         for site in filter(None, (context.locate(path) for path in other.devices if not other.creates(path))):
             if site.dev in found:
-                found[site.dev].append((_status(state, me, other), other.id))
+                found[site.dev].append((_status(state, me, instances[other.id]), other.id))
     peers = tuple(each.name for each in state.members if each.online and each != me and not each.inside)
     by_device = {dev: min(some, key=lambda each: each[0].value) for dev, some in found.items()}
     return ManagedFilesystems(by_device, me.name, peers, state.leaving or me.leaving)
@@ -71,8 +75,7 @@ def _is_exclusive_filesystem(managed: ManagedResource) -> bool:
     return managed.agent == "Filesystem" and not managed.shareable
 
 
-def _status(state: ClusterState, me: PacemakerNode, managed: ManagedResource) -> ResourceStatus:
-    instances = [each for each in state.running if each.id == managed.id]
+def _status(state: ClusterState, me: PacemakerNode, instances: Sequence[ResourceInstance]) -> ResourceStatus:
     here = [each for each in instances if me.name in each.nodes]
     is_managed = bool(instances) and all(each.managed for each in instances)
     if not is_managed or state.maintenance or me.maintenance or any(x.failed or x.blocked for x in here):
@@ -93,20 +96,21 @@ def is_controller_running(root: Path) -> bool:
         return True
 
 
-def was_unmanaged(root: Path, resource: str, node: str) -> bool:
-    """Return True if the CIB that Pacemaker has left here calls a resource unmanaged.
+def unmanaged(root: Path, resources: Collection[str], node: str) -> set[str]:
+    """Select the resources that the CIB that Pacemaker has left here calls unmanaged.
 
     It may be newer than any snapshot.
     """
     try:
         configuration = child(parse((root / STORED).read_bytes(), STORED), "configuration")
     except (OSError, UnreadableOutput):
-        return False
+        return set()
     places = [*configuration.findall("crm_config"), *configuration.findall("rsc_defaults")]
     places += [each for each in configuration.iter("node") if each.get("uname") == node]
-    around = (x for x in configuration.iter() if any(each.get("id") == resource for each in x.iter("primitive")))
-    places += [meta for each in around for meta in each.findall("meta_attributes")]
-    return any(_is_unmanaged(place) for place in places)
+    if any(map(_is_unmanaged, places)):
+        return set(resources)
+    around = (x for x in configuration.iter() if any(map(_is_unmanaged, x.findall("meta_attributes"))))
+    return {each.get("id", "") for x in around for each in x.iter("primitive")}.intersection(resources)
 
 
 def _is_unmanaged(place: Element) -> bool:

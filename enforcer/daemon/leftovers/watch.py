@@ -22,7 +22,7 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.disks.resource import Device, DevNum
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.findings import Finding, finding
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class LeftoverIo:
     read: Callable[[], Awaitable[ManagedFilesystems | None]]  # at Pacemaker; None without an answer
     last_read: Callable[[], Awaitable[ManagedFilesystems | None]]
     controller_runs: Callable[[], bool]
-    was_left_alone: Callable[[str, str], bool]  # by resource and node
+    left_alone: Callable[[Collection[str], str], Collection[str]]  # of these resources, on this node
     unmounted: Callable[[], Awaitable[set[DevNum]]]  # the kernel has these open, and the host has no mount of them
     sync: Callable[[list[DevNum]], None]
     notes: NodeAttribute
@@ -182,15 +182,15 @@ class LeftoverWatch:
         self._is_leaving = False
         if (last := await self._io.last_read()) is None:
             return
-        unmounted, due = await self._io.unmounted(), []
+        unmounted, ended = await self._io.unmounted(), dict[DevNum, str]()
         for dev in suspects & last.by_device.keys():
             status, resource = last.by_device[dev]
-            has_ended = status in (ResourceStatus.STOPPING, ResourceStatus.STOPPED) or (
+            if status in (ResourceStatus.STOPPING, ResourceStatus.STOPPED) or (
                 status is ResourceStatus.ACTIVE and dev in unmounted
-            )
-            if has_ended and not await asyncio.to_thread(self._io.was_left_alone, resource, last.node):
-                due.append(dev)
-        if due:
+            ):
+                ended[dev] = resource
+        left_alone = await asyncio.to_thread(self._io.left_alone, {*ended.values()}, last.node) if ended else ()
+        if due := [dev for dev, resource in ended.items() if resource not in left_alone]:
             await self._stop(due, last)
 
     async def _stop(self, devices: Collection[DevNum], now: ManagedFilesystems) -> None:
@@ -200,7 +200,7 @@ class LeftoverWatch:
         known = self._devices.known
         used = [known[dev].device for dev in devices if self._is_in_use(dev)]
         stacks = {dev: known[dev].device for device in used for dev in (device.dev, *device.below) if dev in known}
-        own = [x for x in stacks.values() if any(set(x.resources) <= set(device.resources) for device in used)]
+        own = _within_one_of(used, stacks.values())
         unstoppable = await self._stopper.stop(own, (), "Pacemaker leaves this node, and its filesystem is still there")
         for device in used:
             resource = now.by_device[device.dev][1]
@@ -226,3 +226,12 @@ class LeftoverWatch:
         nodes = peers if value else self._published[1]
         self._published, self._published_s = (value, nodes), now_s
         await asyncio.gather(*(self._io.notes.update(value, _ANSWER_S, node=node) for node in nodes))
+
+
+def _within_one_of(used: Collection[Device], devices: Collection[Device]) -> list[Device]:
+    """Select the devices whose resources all belong to one of the used devices."""
+    having: dict[ResourceId, set[DevNum]] = {}
+    for device in used:
+        for resource in device.resources:
+            having.setdefault(resource, set()).add(device.dev)
+    return [x for x in devices if not x.resources or set.intersection(*(having.get(r, set()) for r in x.resources))]

@@ -46,7 +46,7 @@ def wire(base: Base, core: Core, stopper: UseStopper) -> LeftoversFeature:
         read=view.filesystems,
         last_read=view.last_filesystems,
         controller_runs=partial(leftovers.is_controller_running, _PACEMAKER),
-        was_left_alone=partial(leftovers.was_unmanaged, _PACEMAKER),
+        left_alone=partial(leftovers.unmanaged, _PACEMAKER),
         unmounted=unmounted,
         sync=partial(sync_mounts, base.disks.root),
         notes=NodeAttribute(name=leftover_notes.NAME),

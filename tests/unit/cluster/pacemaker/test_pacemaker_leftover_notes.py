@@ -74,7 +74,7 @@ def test_a_note_holds_up_no_other_disk_and_nothing_while_all_nodes_stay(monkeypa
 def test_the_stored_cib_shows_whether_a_resource_was_left_alone(tmp_path, place, name, value, is_left_alone):
     (tmp_path / STORED).parent.mkdir(parents=True)
     (tmp_path / STORED).write_text(CIB.format(**PLACES | {place: f'<nvpair name="{name}" value="{value}"/>'}))
-    assert leftovers.was_unmanaged(tmp_path, "fs", "ha1") == is_left_alone
+    assert leftovers.unmanaged(tmp_path, ["fs"], "ha1") == ({"fs"} if is_left_alone else set())
 
 
 @pytest.mark.parametrize(
