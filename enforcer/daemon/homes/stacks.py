@@ -87,7 +87,8 @@ class _GroupLayout(NamedTuple):
     """What the stacks of one group share. Each key is the UUID of a physical volume."""
 
     group: VolumeGroupMetadata
-    places: dict[str, frozenset[ResourceId]]
+    disks: dict[str, set[ResourceId]]  # of all members with that UUID; a copy of a disk has it too
+    places: dict[str, frozenset[ResourceId]]  # of the last of those members
     names: dict[str, set[str]]  # of the volumes on it, except the spare of the pools
 
 
@@ -152,12 +153,14 @@ class HeldStacks:
         )
 
     def _layout(self, stack: EnforcedStack, group: VolumeGroupMetadata) -> _GroupLayout:
-        layout = _GroupLayout(group, {}, {})
+        """Sort the members and the volumes of a group by physical volume."""
+        layout = _GroupLayout(group, {}, {}, {})
         for dev, member in stack.members.items():
             label = member.uuid.replace("-", "")
-            layout.places[label] = self._disks([dev]).union(layout.places.get(label, ()))
-        for volume in group.volumes.values():
-            for label in () if volume.name.endswith("_pmspare") else volume.disks():
+            layout.places[label] = self._disks([dev])
+            layout.disks.setdefault(label, set()).update(layout.places[label])
+        for volume in (each for each in group.volumes.values() if not each.name.endswith("_pmspare")):
+            for label in volume.disks():
                 layout.names.setdefault(label, set()).add(volume.name)
         return layout
 
@@ -170,7 +173,7 @@ class HeldStacks:
         used = {label for part in parts for label in part.disks()}
         own = {each.name for each in parts}
         shared = {label for label in used if not layout.names.get(label, set()) <= own}
-        disks = frozenset(disk for label in (used if base else places) for disk in places.get(label, ()))
+        disks = frozenset(disk for label in (used if base else places) for disk in layout.disks.get(label, ()))
         named = {f"{group.name}/{each.name}": each for each in tied}
         starting = (item for item in named.items() if self._exposure.udev_would_start(stack, [item[1]]))
         return HeldStack(

@@ -8,6 +8,7 @@ from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA, MIRROR
 
 from enforcer.boot.fstab import homes
+from enforcer.boot.hold.hold_list import dashed
 from enforcer.cluster.pacemaker.pacemaker_configuration import ManagedResource
 from enforcer.cluster.view import NoCluster, Opinion, OpinionKind
 from enforcer.daemon import assembly
@@ -19,7 +20,7 @@ from enforcer.model.disks import disk_facts
 from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Liveness
 from enforcer.settings import StoreKind
-from tools.rig.labels import Volume, lvm_id
+from tools.rig.labels import Volume, group_head, lvm_id
 
 pytestmark = pytest.mark.thorough
 
@@ -144,6 +145,16 @@ def test_other_volumes_of_the_lun_and_the_probes_of_a_new_node_do_not_end_the_ho
     assert one.up().reasons() == {"the lease that node-2 holds", ""}
     site.two.stop_stacks()
     assert one.starts() == BOTH
+
+
+def test_a_lease_on_a_copy_of_the_group_with_a_lower_number_does_not_end_the_home(site):
+    one, old = site.one, site.old_peer()
+    one.group(one.disk("sde"))
+    one.label("sdc", group_head("vg", THIN, "sde"), "LVM2_member", dashed(lvm_id("sde")))
+    old.publish(wwn("sde"))
+    one.up().run_stacks().shut_down()
+    old.take("sdc", METADATA)
+    assert one.up().starts() == BOTH
 
 
 def test_a_holder_without_a_rank_keeps_a_stack_down_and_a_reader_only_for_this_boot(site):
