@@ -13,7 +13,7 @@ from enforcer.daemon.reporting import descriptions
 from enforcer.daemon.status.layers import LayerStates
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
-from enforcer.model.disks.resource import ResourceId
+from enforcer.model.disks.resource import ResourceId, ResourceIndex
 from enforcer.model.lease import HeldLease
 
 _AddMountPoints = Callable[[Sequence[HeldLease]], Awaitable[tuple[HeldLease, ...]]]  # adds their mount points
@@ -23,21 +23,14 @@ class StoredLeases:
     """All leases of a store. To find those of one volume costs no more if its LUN has many."""
 
     def __init__(self, leases: Iterable[HeldLease]) -> None:
-        self._all = list(leases)
-        self._exactly: dict[ResourceId, list[int]] = {}
-        self._within: dict[ResourceId, list[int]] = {}
-        for number, held in enumerate(self._all):
-            self._exactly.setdefault(held.lease.resource, []).append(number)
-            for whole in held.lease.resource.with_ancestors():
-                self._within.setdefault(whole, []).append(number)
+        self._index = ResourceIndex((held.lease.resource, held) for held in leases)
 
     def meeting(self, resources: Iterable[ResourceId]) -> tuple[HeldLease, ...]:
         """List the leases that meet one of these resources, LUN by LUN, and in the store's order."""
-        by_lun: dict[str, set[int]] = {}
+        by_lun: dict[str, list[ResourceId]] = {}
         for resource in resources:
-            around = (self._exactly.get(whole, ()) for whole in resource.with_ancestors())
-            by_lun.setdefault(resource.lun, set()).update(self._within.get(resource, ()), *around)
-        return tuple(self._all[number] for numbers in by_lun.values() for number in sorted(numbers))
+            by_lun.setdefault(resource.lun, []).append(resource)
+        return tuple(held for on_lun in by_lun.values() for held in self._index.overlapping(on_lun))
 
 
 class OwnDevices:

@@ -13,9 +13,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from enforcer.model.disks.extents import Extents
+
+_T = TypeVar("_T")
 
 #: What helps if nothing but the hardware's constants names a disk.
 GIVE_A_NAME = "give it a name in [disks] of enforcer.toml"
@@ -95,6 +97,28 @@ class ResourceSet:
     def overlaps(self, resource: ResourceId) -> bool:
         """Return True if the resource overlaps one of the set."""
         return bool(self.all) and (resource in self._ancestors or not self.all.isdisjoint(resource.with_ancestors()))
+
+
+class ResourceIndex(Generic[_T]):
+    """Finds items by their resources. A search for one volume costs no more if its LUN has many."""
+
+    def __init__(self, items: Iterable[tuple[ResourceId, _T]]) -> None:
+        self._items: list[_T] = []
+        self._exactly: dict[ResourceId, list[int]] = {}
+        self._within: dict[ResourceId, list[int]] = {}
+        for number, (resource, item) in enumerate(items):
+            self._items.append(item)
+            self._exactly.setdefault(resource, []).append(number)
+            for whole in resource.with_ancestors():
+                self._within.setdefault(whole, []).append(number)
+
+    def overlapping(self, resources: Iterable[ResourceId]) -> list[_T]:
+        """List the items that overlap one of these resources, in the order in which they were given."""
+        numbers = set[int]()
+        for resource in resources:
+            around = (self._exactly.get(whole, ()) for whole in resource.with_ancestors())
+            numbers.update(self._within.get(resource, ()), *around)
+        return [self._items[number] for number in sorted(numbers)]
 
 
 class Mode(StrEnum):
