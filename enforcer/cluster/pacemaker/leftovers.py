@@ -97,9 +97,9 @@ def is_controller_running(root: Path) -> bool:
 
 
 def unmanaged(root: Path, resources: Collection[str], node: str) -> set[str]:
-    """Select the resources that the CIB that Pacemaker has left here calls unmanaged.
+    """Select the resources that are unmanaged in this node's stored CIB.
 
-    It may be newer than any snapshot.
+    That file may be newer than any snapshot.
     """
     try:
         configuration = child(parse((root / STORED).read_bytes(), STORED), "configuration")

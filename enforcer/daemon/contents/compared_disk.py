@@ -68,7 +68,7 @@ class PeerDisk(NamedTuple):
 
 
 class PeerDisks:
-    """The disks of all other nodes, in which each local disk finds its own without a look at the rest."""
+    """The disks of all other nodes, indexed by their UUIDs and content names."""
 
     def __init__(self, peers: Sequence[PeerDisk]) -> None:
         self._peers = peers
@@ -83,7 +83,7 @@ class PeerDisks:
                     self.wwns[content.name] = content.hardware
 
     def maybe_same_as(self, mine: DiskContent) -> list[PeerDisk]:
-        """List the disks that may be this one, in their first order."""
+        """List the disks that may be this one, in the order in which they were given."""
         places = sorted({*self._by_uuids.get(mine.uuids, ()), *self._by_name.get(mine.name, ())})
         return [self._peers[place] for place in places if mine.may_be_same(self._peers[place].content)]
 

@@ -90,5 +90,5 @@ class PeerRanks:
 
     @cached_property
     def _unleased(self) -> UseIndex[str]:
-        """The nodes of the uses without a lease."""
+        """The nodes that use a resource without a lease."""
         return UseIndex((use.resource, x.holder.node) for x in self._records for use in uses_in(x.luns))

@@ -229,7 +229,7 @@ class LeftoverWatch:
 
 
 def _within_one_of(used: Collection[Device], devices: Collection[Device]) -> list[Device]:
-    """Select the devices whose resources all belong to one of the used devices."""
+    """Select each device for which a single used device has all its resources."""
     having: dict[ResourceId, set[DevNum]] = {}
     for device in used:
         for resource in device.resources:

@@ -102,7 +102,7 @@ class VolumeGroupMetadata:
 
     @cached_property
     def _users(self) -> dict[str, list[Volume]]:
-        """The volumes that are made of a volume, by its name."""
+        """Maps the name of a volume to the volumes that are made of it."""
         users: dict[str, list[Volume]] = {}
         for volume in self.volumes.values():
             for name in volume.made_of:
