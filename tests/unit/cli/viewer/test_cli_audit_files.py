@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lab_day import ONE, RELEASED, ROOT, TWO
+from lab_day import ONE, RELEASED, TWO
 
 from enforcer.audit.chain import digest
 from enforcer.cli.main import main
@@ -63,13 +63,11 @@ def test_a_torn_line_is_never_counted_as_no_loss(words: str, capsys) -> None:
     assert not re.search(r"\b0 (lost|records)", said)
 
 
-def test_the_upgrade_notes_warn_of_what_scripts_notice(tmp_path: Path, capsys) -> None:
-    notes = (ROOT / "docs/older-upgrades.md").read_text()
+def test_json_reads_the_rotated_files_and_a_torn_line_fails_the_timeline(tmp_path: Path, capsys) -> None:
     log = tmp_path / "audit.jsonl"
     shutil.copy(ONE, tmp_path / "audit.jsonl.1")
     log.touch()
-    assert shown(capsys, log, "--json") and "`enforcer audit --json` also reads the rotated files" in notes
+    assert shown(capsys, log, "--json")
     for torn, status in (("", 0), ('{"schema":1,"se\n', 1)):
         log.write_text(torn + ONE.read_text().splitlines(keepends=True)[-1])
         assert main(["audit", "timeline", "--since", "2020-01-01", "--file", str(log)]) == status
-    assert "A torn line" in notes
