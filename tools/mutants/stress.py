@@ -67,15 +67,24 @@ STORAGE_MUTANTS = (
         "enforcer/daemon/usage/counts.py",
         "        if closed is None:\n",
         "        if True:\n",
-        f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused",
-        (f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused[mdadm --create-3]",),
+        "tests/unit/daemon/leases/release/test_leases_released.py"
+        "::test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lease",
     ),
     Mutant(
-        "turns-unread",
-        "Who reads without a lease sees what the other node wrote.",
+        "short-lease-unnoticed",
+        "A reader's blocks are dropped also for a lease that came and went between two reads of the store.",
         "enforcer/daemon/checks/caches.py",
         "        return found\n",
         "        return set()\n",
+        "tests/unit/daemon/checks/test_leases_fresh.py"
+        "::test_what_another_node_had_is_forgotten_even_if_nobody_saw_it_there",
+    ),
+    Mutant(
+        "reader-keeps-its-blocks",
+        "Who reads without a lease sees what the other node wrote.",
+        "enforcer/daemon/checks/caches.py",
+        "            if lun not in self._dropping:\n",
+        "            if False:\n",
         f"{USES}::test_a_node_that_reads_without_a_lease_sees_what_the_other_node_wrote",
     ),
     Mutant(
