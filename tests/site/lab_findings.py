@@ -64,7 +64,7 @@ WORDED = (
     ("disk-nameless", "vdb has neither an identity nor a UUID, so it is open, even if another node has it too"),
     (
         "lun-not-reserved",
-        f"{LUN} is leased, but reservation in [lost] does not name it, so its failover waits for the watchdog",
+        f"{LUN} is leased, but reservation in [lost] does not name it, so no node can evict its dead holder",
     ),
     ("unleased-use", "sda1 is mounted at /srv/db here, and the lease store did not answer"),
     ("outdated-stack", "md0 is outdated: it ran here without a lease while node-1 had one"),
