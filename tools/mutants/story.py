@@ -65,7 +65,8 @@ UNTOUCHED = (
         "\tif (what != ENF_REFUSE)\n",
         "\tif (what != ENF_REFUSE || (f && dev >> 20 != 4095))\n",
         DIRTY,
-        (*TO_STRANDED, DIRTY),
+        # Without the steps that refuse a mount(8): it uses fsconfig too, so they would fail first.
+        (*steps(STORY, "test_the_second_node_has_dirty_journals", "test_it_is_powered_off"), DIRTY),
     ),
     Mutant(
         "stranded-lun-taken-over",
