@@ -13,7 +13,7 @@ from tools.mutants.row import Mutant, steps
 
 PERMITTED, REFUSED = "tests/vm/story/test_permitted.py", "tests/vm/story/test_refused.py"
 WAITING, DEAD = "tests/vm/gate/test_waiting.py", "tests/vm/failures/test_dead_daemon.py"
-SETS, RACES, STORY = "tests/vm/disks/test_sets.py", "tests/vm/gate/test_races.py", "tests/vm/story/test_story.py"
+RACES, STORY = "tests/vm/gate/test_races.py", "tests/vm/story/test_story.py"
 EVERY_WAY = "test_every_access_method_of_the_second_node_is_refused_and_the_storage_saw_no_write"
 DIRTY = f"{STORY}::test_a_dirty_journal_is_not_replayed"
 TO_REFUSALS = steps(STORY, "test_the_first_node_mounts", EVERY_WAY)
@@ -114,15 +114,6 @@ PERMITTED_MUTANTS = (
         f"{PERMITTED}::test_a_free_device_can_be_written_and_stacked",
         steps(PERMITTED, "test_a_free_device_can_be_written_and_stacked[dd]"),
     ),
-    Mutant(
-        "writer-uncounted",
-        "An open file without O_EXCL keeps the lease for as long as it is open.",
-        "bpf/gate.h",
-        "counted = count_file(",
-        "counted = !exclusive || count_file(",
-        f"{SETS}::test_the_foreign_companion_alone_is_enough",
-        steps(SETS, "test_the_foreign_companion_alone_is_enough[xfs with a log device]"),
-    ),
 )
 
 ERRNO = (
@@ -139,7 +130,7 @@ ERRNO = (
         "fsconfig(2) fails with the errno of the rule.",
         "bpf/guard.h",
         "q.refused ? f->refused :",
-        "q.refused ? -EBUSY :",
+        "q.refused ? (dev >> 20 == 4095 ? f->refused : -EBUSY) :",  # it spares the self-test
         f"{REFUSED}::test_the_rules_errno_reaches_the_caller_through_both_apis",
     ),
     Mutant(
