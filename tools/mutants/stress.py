@@ -30,12 +30,12 @@ STORAGE_MUTANTS = (
     ),
     Mutant(
         "refused-member-missing",
-        "A member that the guard has refused refuses the mount: one intent, one record.",
+        "A member that the guard has refused refuses the mount, although btrfs could go on without it.",
         "bpf/guard.h",
         "\t\tf->refused = error;",
         "\t\t;",
-        f"{SETS}::test_the_foreign_companion_alone_is_enough",
-        (f"{SETS}::test_the_foreign_companion_alone_is_enough[btrfs, member named by fsconfig]",),
+        "tests/vm/lives/test_btrfs_moves.py"
+        "::test_without_an_answer_a_degraded_mount_does_not_go_on_without_the_member_that_is_elsewhere",
     ),
     Mutant(
         "buffered-write-uncounted",

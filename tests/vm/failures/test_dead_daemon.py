@@ -48,9 +48,13 @@ def test_everything_else_mounts_as_ever(story: Story, dead: Node, cluster: Clust
         dead, "mount -t overlay o -o lowerdir=/run/t/l,upperdir=/run/t/u,workdir=/run/t/w /run/t/m && umount /run/t/m"
     )
     story.works(dead, "mount -t proc proc /run/t/m && umount /run/t/m && mount --bind /usr /run/t/m && umount /run/t/m")
-    story.works(dead, "mount -t securityfs none /run/t/m && umount /run/t/m")  # a long name has another table
+    for api in "mount", "fsconfig":  # a long name has another table
+        story.works(dead, f"/run/attempt {api} none /run/t/m securityfs && umount /run/t/m")
     dev = dead.device(cluster.private)
-    story.works(dead, f"mkfs.ext4 -qF {dev} && mount {dev} /run/t/m && umount /run/t/m && umount /run/t")
+    story.works(dead, f"mkfs.ext4 -qF {dev} && mount {dev} /run/t/m && umount /run/t/m")
+    # The gate does not know the disk by this name, so it asks, and gets no answer.
+    story.works(dead, f"cp -a {dev} /run/own && /run/attempt mount /run/own /run/t/m ext4")
+    story.works(dead, "umount /run/t/m && umount /run/t")
 
 
 @pytest.mark.ci

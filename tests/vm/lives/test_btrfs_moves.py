@@ -177,6 +177,25 @@ def test_the_same_holds_for_the_next_try_of_the_thread_that_has_opened_them(s):
     s.works(s.one, "umount $M")
 
 
+def test_without_an_answer_a_degraded_mount_does_not_go_on_without_the_member_that_is_elsewhere(s):
+    """mount(2) has had its turn at the gate when btrfs opens its members. It names only an unguarded one."""
+    names = s.names[s.two]
+    s.works(s.one, f"{MIRROR}; {MOUNT}")
+    s.two.put("/run/policy.d/05-off.toml", OFF.format(wwn=s.disks["A"].wwn))
+    assert "generation" in s.cluster.ask(s.two, "policy-reload")
+    s.works(s.two, "btrfs device scan $A $B")
+    pace.until(30, lambda: s.cluster.state_of(s.two, names["B"])["state"] == "elsewhere", s.holders)
+    s.cluster.stop_daemon(s.two, "KILL")
+    marks = s.mark()
+    mount = f"mkdir -p /run/a && LIBMOUNT_FORCE_MOUNT2=always mount -t btrfs -o degraded {names['A']} /run/a"
+    outcome = s.two.run(mount)
+    assert outcome.rc == 32, outcome
+    assert s.two not in s.writers(marks)
+    s.start(s.two)
+    s.works(s.one, "umount $M")
+    s.works(s.two, f"{MOUNT}; umount $M")
+
+
 def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cluster):
     with scene(cluster, 1, 1900) as s:
         table = "label: gpt\\n" + ",100M\\n" * 18
