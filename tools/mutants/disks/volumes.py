@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant
 
-SIDE, LVM, GUEST = (f"tests/vm/volumes/test_{name}.py" for name in ("side_by_side", "volumes", "migration"))
+LVM, GUEST = (f"tests/vm/volumes/test_{name}.py" for name in ("volumes", "migration"))
 IDLE = "tests/unit/daemon/lvm/test_daemon_idle_maps.py"
 COMMANDS = "tests/vm/volumes/test_commands.py"
 
@@ -15,8 +15,8 @@ MUTANTS = (
         "Volumes of one group are used side by side.",
         "enforcer/stores/exclusion.py",
         "return extents.overlap(lease.extents, claim.extents)",
-        "return True",
-        f"{SIDE}::test_volumes_of_one_group_are_used_side_by_side",
+        "return True",  # the guests do not see it: etcd's store passes on only the leases near a claim
+        "tests/stores/conformance/test_extents.py::test_leases_over_one_sector_exclude_each_other_whatever_their_names",
     ),
     Mutant(
         "volumes-by-name-only",
@@ -31,7 +31,7 @@ MUTANTS = (
         "No change of a group's metadata is lost.",
         "enforcer/stores/exclusion.py",
         "return not lease.mode.compatible(claim.mode)",
-        'return one.path != ("vg",) and not lease.mode.compatible(claim.mode)',
+        'return one.path[-1:] != ("vg",) and not lease.mode.compatible(claim.mode)',
         f"{LVM}::test_no_change_of_metadata_is_lost[12]",
     ),
     Mutant(
