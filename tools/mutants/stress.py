@@ -67,8 +67,7 @@ STORAGE_MUTANTS = (
         "enforcer/daemon/usage/counts.py",
         "        if closed is None:\n",
         "        if True:\n",
-        "tests/unit/daemon/leases/release/test_leases_released.py"
-        "::test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lease",
+        f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused[btrfs replace-3]",
     ),
     Mutant(
         "short-lease-unnoticed",

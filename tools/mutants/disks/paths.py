@@ -26,7 +26,8 @@ MUTANTS = (
         "enforcer/daemon/requests/carriers.py",
         "(mapped, *self._devices.catalogue.above(mapped.dev))",
         "(mapped,)",
-        f"{SAN}/test_no_path.py::test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease",
+        "tests/unit/daemon/leases/test_leases_multipath.py"
+        "::test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none",
     ),
     Mutant(
         "cached-name-trusted",

@@ -17,7 +17,7 @@ MUTANTS = (
         "A claim from before the daemon gets its lease, also if nobody can name its owner.",
         "enforcer/storage/disk_access.py",
         "partial(gate_questions.exclusive_owner, self.root)",
-        "lambda _: gate_questions.Claimant.NOBODY",
+        "lambda _: gate_questions.ExclusiveOwner.NOBODY",
         _OLDER,
     ),
     Mutant(
