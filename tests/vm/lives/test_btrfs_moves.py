@@ -189,7 +189,7 @@ def test_without_an_answer_a_degraded_mount_does_not_go_on_without_the_member_th
     marks = s.mark()
     mount = f"mkdir -p /run/a && LIBMOUNT_FORCE_MOUNT2=always mount -t btrfs -o degraded {names['A']} /run/a"
     outcome = s.two.run(mount)
-    assert outcome.rc == 32, outcome
+    assert "Cannot allocate memory" in outcome.err, outcome  # no further open follows that could carry the errno
     assert s.two not in s.writers(marks)
     s.start(s.two)
     s.works(s.one, "umount $M")
