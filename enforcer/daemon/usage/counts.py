@@ -134,8 +134,8 @@ class UseCounts:
     def may_be_opened_again(self, devices: Iterable[DevNum], moment_ns: int = MOMENT_NS) -> bool:
         """True if a program has just closed one of these devices, and is probably not done with it.
 
-        Tools that write to a disk and then hand it to the kernel (mdadm, btrfs) close it in between. The kernel's own
-        open cannot ask for a lease.
+        Tools that write to a disk and then hand it to the kernel (mdadm, btrfs) close it in between. For btrfs, the
+        kernel's own open cannot ask for a lease. For md the gate asks again, but another node could come first.
         """
         return any(self._may_be_opened_again(dev, moment_ns) for dev in devices)
 
