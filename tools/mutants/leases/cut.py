@@ -3,9 +3,8 @@
 
 from __future__ import annotations
 
-from tools.mutants.row import Mutant, steps
+from tools.mutants.row import Mutant
 
-STORY = "tests/vm/story/test_story.py"
 PATHS = "tests/vm/san/test_cut_paths.py"
 
 MUTANTS = (
@@ -52,17 +51,8 @@ MUTANTS = (
         "enforcer/model/deadlines.py",
         "        return int(self.margin_s * SECOND_NS)\n",
         "        return int(12 * self.margin_s * SECOND_NS)\n",
-        f"{STORY}::test_the_disk_of_its_promise_is_taken_over_within_the_time_that_was_printed",
-        steps(
-            STORY,
-            "test_the_first_node_mounts",
-            "test_another_mount_namespace_keeps_the_lease",
-            "test_the_second_node_gets_it_at_the_first_try_with_a_higher_token",
-            "test_the_second_node_has_dirty_journals",
-            "test_it_promises_to_cut_itself_off_one_more_disk",
-            "test_it_is_powered_off",
-            "test_the_disk_of_its_promise_is_taken_over_within_the_time_that_was_printed",
-        ),
+        # In guests, a slow machine excuses a delay of this size.
+        "tests/unit/model/test_deadlines.py::test_the_taker_starts_after_the_holder_is_silent",
     ),
     Mutant(
         "takes-over-who-promised-nothing",
