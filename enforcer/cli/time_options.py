@@ -12,7 +12,9 @@ from enforcer.util.errors import UsageError
 
 _UNITS = {"s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "hour": 3600, "d": 86400, "day": 86400}
 _UNITS |= {"second": 1, "minute": 60, "w": 7 * 86400, "week": 7 * 86400}
-_AGO = re.compile(r"-?(\d{1,6}) ?([a-z]+?)s?(?: ago)?")
+_UNITS |= {"month": 2_629_800}  # 30.44 days, as in systemd.time(7)
+_SPAN = re.compile(r"(\d{1,6}) ?([a-z]+)", re.IGNORECASE)
+_AGO = re.compile(r"-?((?:\d{1,6} ?[a-z]++ ?)+?)(?:(?<= )ago)?", re.IGNORECASE)
 _CLOCK = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?")
 
 
@@ -22,22 +24,38 @@ def parse_time_option(text: str, now: datetime, option: str = "--since") -> date
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
     if words == "now":
         return now
-    if words in ("today", "yesterday"):
-        return _from_wall_clock(midnight - timedelta(days=words == "yesterday"), now)
-    if ago := _AGO.fullmatch(words):
-        unit = ago[2] if ago[2] in _UNITS else ago[2] + "s"
-        if unit in _UNITS:
-            return now - timedelta(seconds=min(int(ago[1]) * _UNITS[unit], now.timestamp() - 1))
-    if clock := _CLOCK.fullmatch(words):
-        at = midnight.replace(hour=int(clock[1]), minute=int(clock[2]), second=int(clock[3] or 0))
+    day, *rest = words.split(maxsplit=1) or [""]
+    if day in ("today", "yesterday") and (at := _on_day(midnight, rest[0] if rest else "0:00")):
+        return _from_wall_clock(at - timedelta(days=day == "yesterday"), now)
+    if (seconds := _seconds_ago(text.strip())) is not None:
+        return now - timedelta(seconds=min(seconds, now.timestamp() - 1))
+    if at := _on_day(midnight, words):
         return _from_wall_clock(at if _from_wall_clock(at, now) <= now else at - timedelta(days=1), now)
     try:
         at = _parse_printed(text.strip(), now)
     except ValueError:
-        raise UsageError(
-            f"{option} {text!r} is not a time", hint="2h, 30min, 12:00, today, yesterday, 11-22 12:00, 2026-11-22 12:00"
-        ) from None
+        hint = "2h, 1h30m, 1M (a month), 12:00, today, yesterday 22:00, 11-22 12:00, 2026-11-22 12:00"
+        raise UsageError(f"{option} {text!r} is not a time", hint=hint) from None
     return at if at.tzinfo else _from_wall_clock(at, now)
+
+
+def _on_day(midnight: datetime, text: str) -> datetime | None:
+    """Return this time of day on the day that begins at ``midnight``, or None if the text is none."""
+    clock = _CLOCK.fullmatch(text)
+    return midnight.replace(hour=int(clock[1]), minute=int(clock[2]), second=int(clock[3] or 0)) if clock else None
+
+
+def _seconds_ago(text: str) -> int | None:
+    """Add up a span such as ``1h30m``, or return None if the text is none. Case matters only for ``M``, a month."""
+    if not (ago := _AGO.fullmatch(text)):
+        return None
+    total = 0
+    for number, written in _SPAN.findall(ago[1]):
+        unit = "month" if written == "M" else written.lower()
+        if not (seconds := _UNITS.get(unit) or _UNITS.get(unit.removesuffix("s"))):
+            return None
+        total += int(number) * seconds
+    return total
 
 
 def _parse_printed(text: str, now: datetime) -> datetime:

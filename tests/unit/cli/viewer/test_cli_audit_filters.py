@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from lab_day import BOTH, DB, ONE, WEB, answer, enforcer, later, log_of, records
 
 from enforcer.cli.time_options import parse_time_option
 from enforcer.cli.viewer.page_model import format_time
+from enforcer.util.errors import UsageError
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 
@@ -35,6 +36,27 @@ def test_a_disk_is_found_by_each_of_its_names(name):
 @pytest.mark.parametrize("printed", ["12-25 01:53", "2026-12-25 02:53:00 +01", "Friday, 2026-12-25 01:53:00 UTC"])
 def test_a_time_is_taken_as_it_is_printed(printed):
     assert parse_time_option(printed, datetime(2027, 1, 3, tzinfo=UTC)) == datetime(2026, 12, 25, 1, 53, tzinfo=UTC)
+
+
+NOON = datetime(2027, 1, 9, 12, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "minutes"),
+    [
+        *(("1M", 43830), ("-2M", 87660), ("1 month ago", 43830), ("1M 1m", 43831)),
+        *(("1m", 1), ("1MIN", 1), ("2H", 120), ("1h30m", 90), ("1 hour 30 minutes ago", 90)),
+        *(("yesterday 22:00", 840), ("Today 8:00:00", 240), ("today 13:00", -60), ("yesterday", 2160)),
+    ],
+)
+def test_spans_and_days_mean_what_they_do_to_journalctl(text, minutes):
+    assert NOON - parse_time_option(text, NOON) == timedelta(minutes=minutes)
+
+
+@pytest.mark.parametrize("text", ["", "1h30", "1h 2x", "5 ago", "yesterday 24:00", "yesterday noon"])
+def test_a_time_that_is_understood_only_in_part_is_rejected(text):
+    with pytest.raises(UsageError, match="is not a time"):
+        parse_time_option(text, NOON)
 
 
 def test_the_printed_second_of_a_record_holds_that_record():
