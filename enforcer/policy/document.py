@@ -25,6 +25,7 @@ from enforcer.util import pasted
 from enforcer.util.errors import BadConfiguration
 
 MAX_BYTES = 1 << 20  # a policy of a mebibyte was not written by a person
+MAX_KEY_PARTS = 32  # the memory that tomllib needs for a dotted key grows with the square of its parts
 _SAVE_AS_UTF8 = "Save it as UTF-8 in your editor"
 NULL_DEVICE = (1, 3)  # Documentation/admin-guide/devices.txt
 
@@ -195,6 +196,10 @@ def parse_bytes(content: bytes, file: str) -> Document:
         document.problems.append(Problem(file, line, description, _SAVE_AS_UTF8))
         return document
     text = text.replace("\r\n", "\n")
+    if line := _line_of_long_key(text):
+        message = f"has a key of more than {MAX_KEY_PARTS} dotted parts"
+        document.problems.append(Problem(file, line, message, "If the dots are part of a name, put it in quotes"))
+        return document
     try:
         document.data = tomllib.loads(text)
         document.lines = _Scanner(text).scan()
@@ -206,6 +211,18 @@ def parse_bytes(content: bytes, file: str) -> Document:
         problem = Problem(file, line, f"is not TOML: {message}", "See https://toml.io")
         document.problems.append(problem if text.isascii() else _with_pasted(problem, text))
     return document
+
+
+def _line_of_long_key(text: str) -> int:
+    """Return the line of the first key with too many parts, or 0. The text need not be valid."""
+    if all(line.count(".") < MAX_KEY_PARTS for line in text.split("\n")):
+        return 0
+    # A string matches without its closing quotes too, or each further quote would be a new search to its end.
+    part = r"""(?>[A-Za-z0-9_-]+|"(?:[^\\"\n]|\\.)*"?|'[^'\n]*'?)"""
+    skipped = rf"#[^\n]*|{_MULTI_BASIC.pattern}|{_MULTI_LITERAL.pattern}|\"{{3}}.*|'{{3}}.*"
+    further = rf"[ \t]*+\.[ \t]*+{part}"
+    tokens = re.finditer(rf"{skipped}|{part}(?:{further}){{0,{MAX_KEY_PARTS - 1}}}+({further})?", text, re.DOTALL)
+    return next((text.count("\n", 0, token.start()) + 1 for token in tokens if token[1]), 0)
 
 
 def byte_order_mark(text: str) -> str:
@@ -293,6 +310,8 @@ class _Scanner:
         self.at += len(what)
 
     def note(self, path: KeyPath, line: int) -> None:
+        if len(path) > MAX_KEY_PARTS:  # through nested tables; no valid file has that, and each level copies the path
+            raise _UnknownSyntax
         self.lines.setdefault(path, line)
 
     def header(self) -> KeyPath:

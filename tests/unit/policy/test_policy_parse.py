@@ -189,7 +189,17 @@ BAD: list[tuple[str, int, str, str]] = [
     ("a = 1\na = 2", 2, "is not TOML", "toml.io"),
     ("a = '''", 1, "end of the file", "toml.io"),
     ("a = " + "[" * 5000, 1, "nested too deeply", "Four"),
+    ("\n" + "a." * 12_000 + "a = 1", 2, "more than 32 dotted parts", "quotes"),
+    ("[" + '"a" . ' * 32 + "'a']", 1, "more than 32 dotted parts", "quotes"),
+    ("x = { " + "a." * 32 + "a = 1 }", 1, "more than 32 dotted parts", "quotes"),
+    ("a." * 31 + "a = 1", 1, 'unknown key "a"', ""),
 ]
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"""\n', "'''\n"])
+def test_dots_in_a_text_or_a_comment_are_no_parts_of_a_key(quote: str) -> None:
+    dots = "a." * 50
+    parse(f'# {dots}\n[[rule]]\nid = "a"\non = ["mount"]\nmessage = {quote}{dots}{quote.strip()}')
 
 
 @pytest.mark.thorough
