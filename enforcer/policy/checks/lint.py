@@ -27,7 +27,7 @@ WRITING_USES = (UseKind.MOUNT, UseKind.SWAP, UseKind.WRITE_OPEN, UseKind.DM_LOAD
 NO_DEVICE = mask_warnings.NO_DEVICE
 
 # Kernel names are given in the order of discovery (Documentation/admin-guide/devices.txt).
-UNSTABLE_NAME = re.compile(r"(/dev/)?(sd|vd|xvd|dm-|nvme\d|nbd\d|md\d|loop\d)[a-z0-9*?\[\]-]*$")
+UNSTABLE_NAME = re.compile(r"(/dev/)?(sd|vd|xvd|dm-(?!uuid-)|nvme\d|nbd\d|md\d|loop\d)[a-z0-9*?\[\]-]*$")
 
 # These names are written on the disk, so a copy has those of its origin.
 _INHERITED_NAME = re.compile(r"(vg|lv|partuuid|partlabel):")

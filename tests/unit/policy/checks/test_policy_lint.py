@@ -64,6 +64,7 @@ class TestLint:
             ("/dev/sd*", 1),
             ("sdb1", 1),
             ("dm-3", 1),
+            ("dm-uuid-mpath-35000c50015ea71ac", 0),
             ("dm:data", 0),
             ("vg:sd", 0),
             ("wwn-1", 0),
