@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
-from enforcer.policy.document import Document
+from enforcer.policy.document import MAX_KEY_PARTS, Document
 from enforcer.policy.fields import TomlTable
 from enforcer.util.redact import only_program
 
@@ -121,6 +121,12 @@ def check_fencing(fencing: FencingSettings, document: Document) -> None:
 
 
 def _read_node(section: TomlTable, name: str, private: bool) -> FenceAgent:
+    if split := _split_names(section.data[name], (name,)):
+        for parts in split:
+            whole = ".".join(parts)
+            remedy = f'Put the name in quotes: [fencing."{whole}"]'
+            section.problem(parts, f"the dots split the name {whole} into tables", remedy)
+        return FenceAgent("", {}, 0.0)
     table = section.table(name, KEYS)
     if not _NODE.fullmatch(name):
         section.problem(name, f"{name!r} is not the name of a node", "Use letters, digits, dots, dashes, underscores")
@@ -128,6 +134,15 @@ def _read_node(section: TomlTable, name: str, private: bool) -> FenceAgent:
         section.problem(name, f'"{name}" has no agent', 'Add agent = "fence_ipmilan", say')
     timeout_s = table.duration("timeout", 60.0, minimum=MIN_TIMEOUT_S, maximum=MAX_TIMEOUT_S)
     return FenceAgent(_read_program(table), _read_options(table, private), timeout_s)
+
+
+def _split_names(table: object, parts: tuple[str, ...]) -> list[tuple[str, ...]]:
+    """List the paths of the tables with an agent below this one. They come from a node's name without quotes."""
+    found: list[tuple[str, ...]] = []
+    for key, value in table.items() if isinstance(table, dict) and len(parts) < MAX_KEY_PARTS else ():
+        if isinstance(value, dict) and key not in KEYS:
+            found += [(*parts, key)] * ("agent" in value) + _split_names(value, (*parts, key))
+    return found
 
 
 def _read_program(table: TomlTable) -> str:

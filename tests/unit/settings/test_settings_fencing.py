@@ -37,7 +37,7 @@ def test_each_table_is_a_node_with_its_agent() -> None:
         ("[fencing]\non_demnd = true", 2, 'unknown key "on_demnd"', '"on_demand"'),
         ("[fencing]\nnode-1 = 'fence_ipmilan'", 2, 'unknown key "node-1"', "on_demand"),
         ("[fencing.n]\n", 1, '"n" has no agent', "agent ="),
-        ("[fencing.n.example]\nagent = 'fence_ipmilan'", 1, 'unknown key "example"', "agent, options, timeout"),
+        ("[fencing.n.option]\nip = '192.0.2.1'", 1, 'unknown key "option"', '"options"'),
         ("[fencing.'a/b']\nagent = 'fence_ipmilan'", 1, "not the name of a node", "letters"),
         ("[fencing.n]\nagent = 'ipmilan'", 2, "is not an agent", "/usr/sbin"),
         ("[fencing.n]\nagent = '/a/../b'", 2, "is not an agent", "whole path"),
@@ -63,6 +63,17 @@ def test_bad(text: str, line: int, word: str, remedy: str) -> None:
     assert found, str(caught.value)
     assert (found[0].file, found[0].line) == ("f", line)
     assert remedy in found[0].remedy or remedy in found[0].message
+
+
+@pytest.mark.parametrize("names", [["node-1.example.com", "node-1.example.org"], ["192.0.2.1"], ["db.fra1"]])
+def test_a_name_with_dots_needs_quotes_and_the_message_says_so(names: list[str]) -> None:
+    with pytest.raises(SettingsErrors) as caught:
+        parse("".join(f"[fencing.{name}]\nagent = 'fence_ipmilan'\n" for name in names), "f")
+    assert [(each.line, each.remedy) for each in caught.value.problems] == [
+        (1 + 2 * index, f'Put the name in quotes: [fencing."{name}"]') for index, name in enumerate(names)
+    ]
+    quoted = "".join(f"[fencing.\"{name}\"]\nagent = 'fence_ipmilan'\n" for name in names)
+    assert [*parse(quoted).fencing.nodes] == names
 
 
 @pytest.mark.parametrize(
