@@ -12,6 +12,7 @@ a package that a test needs: none is started, and what was enabled is disabled a
 
 from __future__ import annotations
 
+import fcntl
 import os
 import platform
 import shutil
@@ -19,7 +20,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tools.packaging import needs
@@ -157,9 +158,21 @@ def installed(packages: tuple[str, ...]) -> dict[str, str]:
     return dict(line.split("\t", 1) for line in lines)
 
 
+def wait_for_apt(root: Path = Path("/")) -> None:
+    """Wait until no other program holds a lock of apt. apt-get's own time-out covers only that of dpkg."""
+    for name in ("var/lib/dpkg/lock-frontend", "var/lib/apt/lists/lock", "var/cache/apt/archives/lock"):
+        with suppress(FileNotFoundError), (root / name).open("rb") as lock:
+            try:
+                fcntl.lockf(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except (BlockingIOError, PermissionError):
+                print(f"packages: waiting for the program that holds /{name}", file=sys.stderr, flush=True)
+                fcntl.lockf(lock, fcntl.LOCK_SH)
+
+
 def _apt(*arguments: str) -> subprocess.CompletedProcess[str]:
+    wait_for_apt()
     return subprocess.run(
-        ["apt-get", "-qq", "-y", *arguments],
+        ["apt-get", "-qq", "-y", "-o", "DPkg::Lock::Timeout=-1", *arguments],
         capture_output=True,
         text=True,
         env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
@@ -181,6 +194,7 @@ def ensure(packages: tuple[str, ...] = PACKAGES) -> None:
         return
     if os.geteuid() != 0:
         raise NeedsRoot(f"run it as root once, which is needed for: apt-get install {' '.join(wanted)}")
+    wait_for_apt()  # first, or the other program's services would be kept from starting too
     print(f"packages: installing {' '.join(wanted)} (a minute or two)", file=sys.stderr, flush=True)
     boots, before = Path("/sbin/init").exists(), started_at_boot()
     try:

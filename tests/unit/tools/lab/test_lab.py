@@ -9,6 +9,7 @@ import lzma
 import os
 import socket
 import subprocess
+import sys
 import threading
 from pathlib import Path
 from types import SimpleNamespace
@@ -276,3 +277,19 @@ def test_what_a_program_wrote_can_be_read_as_soon_as_it_is_spawned(agent_files: 
 def test_agent_ends_what_the_host_calls_too_late_even_if_it_says_so_at_once(agent_files: Path) -> None:
     answer = answered({"id": 7, "run": "sleep 30 | cat"}, {"id": 8, "over": 7}, wanted=7)
     assert (answer["rc"], answer["timed_out"], answer["left_behind"]) == (124, True, False)
+
+
+@pytest.mark.parametrize("name", ["dpkg/lock-frontend", "apt/lists/lock"])
+def test_the_installation_waits_while_another_apt_holds_a_lock(name: str, tmp_path: Path, capsys) -> None:
+    lock = tmp_path / "var/lib" / name
+    lock.parent.mkdir(parents=True)
+    hold = f"import fcntl; f = open({str(lock)!r}, 'w'); fcntl.lockf(f, fcntl.LOCK_EX); print(flush=True); input()"
+    waiter = threading.Thread(target=prerequisites.wait_for_apt, args=(tmp_path,))
+    with subprocess.Popen([sys.executable, "-c", hold], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        other.stdout.readline()
+        waiter.start()
+        waiter.join(0.2)
+        assert waiter.is_alive()
+        other.communicate(b"\n")
+    waiter.join(LONG_S)
+    assert not waiter.is_alive() and f"holds /var/lib/{name}" in capsys.readouterr().err
