@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from enum import IntEnum, StrEnum
 
-REPORT_IT = 'please report it: see "Reporting a bug" in /usr/share/doc/mount-enforcer/docs/installing.md'
+REPORT_IT = "please report it to whoever gave you mount-enforcer, with this output and the file of enforcer report"
 REBUILD = "enforcer store rebuild"
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import subprocess
@@ -78,6 +79,19 @@ def test_every_page_that_a_message_a_unit_or_a_policy_file_names_exists() -> Non
         for page in re.findall(r"docs/[a-z-]+\.md", path.read_text(errors="replace").replace("\\-", "-"))
     }
     assert named and {(path, page) for path, page in named if not (ROOT / page).exists()} == set()
+
+
+def test_nothing_in_the_wheel_counts_on_the_documents_that_pip_does_not_install() -> None:
+    """Only the scripts of the packages run install/package.py."""
+    lines = [
+        f"{path.relative_to(ROOT)}: {line}"
+        for folder in ("enforcer", "policy", "tools/shipped", "docs/man")
+        for path in (ROOT / folder).rglob("*")
+        if path.is_file() and "__pycache__" not in path.parts and path != ROOT / "enforcer/install/package.py"
+        for before, line in itertools.pairwise(["", *path.read_text(errors="replace").splitlines()])
+        if "/usr/share/doc" in line and "package" not in before
+    ]
+    assert lines == []
 
 
 def test_each_alert_links_to_its_entry() -> None:
