@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Trial load of the real object for ``enforcer doctor``.
+"""Trial load of the real object for ``enforcer doctor``, ``setup`` and ``selftest``.
 
 The daemon does not use this, because its own load is its trial.
 """
@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from enforcer.kernel import program, protection
+from enforcer.kernel import prerequisites, program, protection
 from enforcer.kernel.libbpf import KernelError
 from enforcer.kernel.prerequisites import Prerequisite
+from enforcer.util.errors import Hint, PrerequisiteMissing
 
 NAME = "trial load"
 GAP_REMEDY = "do not unmount it while enforcerd runs; Linux 6.8 and newer protect it"
@@ -37,6 +38,18 @@ def check(found: Sequence[Prerequisite]) -> list[Prerequisite]:
     except KernelError as error:
         return [Prerequisite(NAME, False, str(error), error.hint or "install mount-enforcer again")]
     return [Prerequisite(NAME, True, "the kernel accepts the programs; none was attached")]
+
+
+def require_able_machine(*, loaded: bool) -> None:
+    """Raise PrerequisiteMissing for the first prerequisite that ``enforcer doctor`` would show as missing.
+
+    ``loaded`` means that a daemon has loaded the gate, which saves the trial.
+    """
+    found = prerequisites.check()
+    for item in (*found, *([] if loaded else check(found))):
+        if not item.ok:
+            message = f"this machine cannot enforce: {item.sentence}"
+            raise PrerequisiteMissing(message, hint=f"{item.remedy}; to see all that it lacks: {Hint.DOCTOR}")
 
 
 def protection_gaps(found: Sequence[Prerequisite]) -> list[str]:

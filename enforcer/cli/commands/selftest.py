@@ -7,6 +7,7 @@ import os
 import signal
 import time
 from argparse import Namespace
+from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,7 +16,7 @@ from enforcer.audit.read import reader
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.model.disks.resource import DevNum
-from enforcer.util.errors import REPORT_IT, Exit, PermissionRefused
+from enforcer.util.errors import REPORT_IT, EnforcerError, Exit, NotListening, PermissionRefused
 from enforcer.util.json_fields import mapping, text
 
 if TYPE_CHECKING:
@@ -49,6 +50,20 @@ class _SelftestDaemon:
         return False
 
 
+def _ask_status(client: ControlClient) -> Mapping[str, object]:
+    """Ask the daemon for its status. If none listens because this machine cannot run it, the error says why."""
+    from enforcer.kernel import trial
+
+    try:
+        return client.ask("status")
+    except NotListening as error:
+        try:
+            trial.require_able_machine(loaded=False)
+        except EnforcerError as reason:  # scripts know the exit code of a missing daemon, so it stays
+            raise NotListening(f"{error}\n{reason}", hint=reason.hint) from reason
+        raise
+
+
 def _run_selftest(socket: Path) -> tuple[list[SelfTestResult], list[str]]:
     """Try every kind of use, and return a row for each, and the kernel programs that are detached."""
     from enforcer.kernel import program
@@ -59,7 +74,7 @@ def _run_selftest(socket: Path) -> tuple[list[SelfTestResult], list[str]]:
             "the self-test mounts a scratch device, so it needs root", hint="sudo enforcer selftest"
         )
     client = ControlClient(socket, timeout=30)
-    status = client.ask("status")
+    status = _ask_status(client)
     daemon = _SelftestDaemon(client, text(status, "boot_id"))
     for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C, after which nothing is left behind
         signal.signal(number, signal.default_int_handler)

@@ -18,7 +18,7 @@ from enforcer.policy.engine import PolicyFacts, decide_guard
 from enforcer.policy.match import has_rule
 from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.settings import Settings
-from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, PrerequisiteMissing, StoreUnavailable
+from enforcer.util.errors import BadConfiguration, EnforcerError, Hint, StoreUnavailable
 
 if TYPE_CHECKING:
     from enforcer.stores.etcd.preflight import EtcdClusterNodes, EtcdPreflight
@@ -31,15 +31,11 @@ def check_kernel(*, loaded: bool) -> None:
 
     ``loaded`` means that a daemon has loaded the gate.
     """
-    from enforcer.kernel import prerequisites, trial
+    from enforcer.kernel import trial
     from enforcer.kernel.selftest import full
 
     daemon_start.check_switched_on()
-    found = prerequisites.check()
-    for item in (*found, *([] if loaded else trial.check(found))):
-        if not item.ok:
-            message = f"this machine cannot enforce: {item.sentence}"
-            raise PrerequisiteMissing(message, hint=f"{item.remedy}; to see all that it lacks: {Hint.DOCTOR}")
+    trial.require_able_machine(loaded=loaded)
     full.find_mke2fs()
 
 
