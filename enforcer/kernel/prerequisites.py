@@ -222,7 +222,7 @@ def _check_can_load() -> Prerequisite:
         name,
         False,
         f"this kernel refuses LSM programs ({reason})",
-        "use a kernel that allows them, e.g. your distribution's own; try the lab: make run",
+        "use a kernel that allows them, e.g. your distribution's own; in a checkout, make run starts a lab",
     )
 
 
@@ -269,7 +269,7 @@ def check() -> list[Prerequisite]:
             "compiled programs",
             compiled.exists(),
             f"{compiled.name} is installed" if compiled.exists() else f"{compiled} is missing",
-            "make build",
+            program.REINSTALL_HINT,
         )
     )
     return found

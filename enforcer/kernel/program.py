@@ -31,6 +31,7 @@ from enforcer.util.errors import EnforcerError, Exit
 log = logging.getLogger(__name__)
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _ROOT_CGROUP_ID = 1  # cgroup_setup_root in kernel/cgroup/cgroup.c
+REINSTALL_HINT = "install mount-enforcer again; in a checkout, run make build"
 _OTHER_KERNEL_HINT = "boot a newer kernel, or upgrade mount-enforcer; enforcerd --verbose prints the whole log"
 TRACING_PROGRAMS = (
     "note_get_tree",
@@ -158,7 +159,7 @@ def load(path: Path, pins: Path | None, last_event_id: int = 0) -> AttachedGate:
             if old:
                 if missing := [hook.program for hook in hooks.plan().attach if hook.program not in attached.programs]:
                     raise StalePins(
-                        f"{path} lacks {', '.join(missing)}, so the pinned programs stay", hint="make build"
+                        f"{path} lacks {', '.join(missing)}, so the pinned programs stay", hint=REINSTALL_HINT
                     )
                 upgrade.hand_over_counts(old, attached.programs["take_over_count"])
             else:
@@ -219,7 +220,9 @@ def _cgroup_of(link: Path) -> int:
 
 def _require_matching_abi(path: Path) -> Path:
     if problems := abi.mismatches(str(path)):
-        raise KernelError("the compiled object and this package do not fit: " + "; ".join(problems), hint="make build")
+        raise KernelError(
+            "the compiled object and this package do not fit: " + "; ".join(problems), hint=REINSTALL_HINT
+        )
     return path
 
 

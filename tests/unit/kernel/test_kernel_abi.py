@@ -98,7 +98,7 @@ def test_the_whole_object_of_a_changed_header_is_not_loaded(tmp_path: Path) -> N
     bpf.compile_object(output, tmp_path)
     with pytest.raises(KernelError, match=r"enf_guard\.token") as caught:
         program.load(output, None)
-    assert caught.value.hint == "make build"
+    assert caught.value.hint == program.REINSTALL_HINT
 
 
 def test_a_newer_keeper_reads_the_counts_of_abi_8() -> None:

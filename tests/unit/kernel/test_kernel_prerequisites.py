@@ -109,7 +109,7 @@ BREAKS: list[tuple[str, Callable[[Machine], object], str, str]] = [
     ("time namespace", lambda m: m.write("/proc/self/timens_offsets", "boottime -9 0\n"), "clock", "on the host"),
     ("fuse", lambda m: m.path("/dev/fuse").unlink(), "/dev/fuse is not there", "modprobe fuse"),
     ("bpffs", lambda m: m.write("/proc/self/mounts", ""), "not a bpf file system", "mount -t bpf"),
-    ("compiled programs", lambda m: m.path("/enforcer.bpf.o").unlink(), "is missing", "make build"),
+    ("compiled programs", lambda m: m.path("/enforcer.bpf.o").unlink(), "is missing", "install mount-enforcer again"),
 ]
 
 
