@@ -37,3 +37,18 @@ def share_widths(wanted: Sequence[int], minimums: Sequence[int], space: int) -> 
         if sum(widths) <= space:
             return widths
     return [*map(min, wanted, minimums)]
+
+
+class ColumnWidths:
+    """The widths of a table's columns, while its names are shortened one column after the other."""
+
+    def __init__(self, wanted: Sequence[int], minimums: Sequence[int], space: int) -> None:
+        self._wanted, self._minimums, self._space = [*wanted], [*minimums], space
+        self.widths = share_widths(wanted, minimums, space)
+
+    def settle(self, at: int, width: int) -> None:
+        """Give a column the width that its names need. The others get what it frees, or give what it lacks."""
+        self._minimums[at] = width
+        if width != self.widths[at]:
+            self._wanted[at] = width
+            self.widths = share_widths(self._wanted, self._minimums, self._space)

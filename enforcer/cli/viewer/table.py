@@ -16,14 +16,32 @@ from rich.style import Style
 from enforcer.audit.read.view import AuditRecord
 from enforcer.audit.sentence import to_local_time
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
-from enforcer.cli.viewer.fit import fitted, share_widths, width_of
+from enforcer.cli.viewer.fit import ColumnWidths, fitted, width_of
+from enforcer.cli.viewer.short_names import ShortNames
 from enforcer.model.events import LEASE_GONE
 
 _EFFECTS = {"permit": Style(color="green"), "REFUSE": Style(color="red", bold=True), "would": Style(color="yellow")}
 _ALARM, _DIM, _BOLD = Style(color="red", bold=True, reverse=True), Style(dim=True), Style(bold=True)
 _MIN_WIDTHS = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
+_HOST_COLUMNS, _DEVICE_COLUMNS = ("node", "holder"), ("lun", "device", "target", "what")
 _INDENT = " " * 9  # below the time
 _NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the space of all others
+
+
+def _short_requests(requests: Sequence[tuple[AuditRecord, str]], width: int, short: ShortNames) -> list[str]:
+    """Drop the filesystem type from each request that is too wide, and shorten its device."""
+    devices = [record.device_name for record, _ in requests]
+    rooms = {x.kind: width - width_of(x.kind) - 1 for x, text in requests if width_of(text) > width}
+    shown = {room: short.within(room, devices) for room in sorted({*rooms.values()})}
+    return [
+        _cut_kind(x.kind, shown[rooms[x.kind]][x.device_name], width) if width_of(text) > width else text
+        for x, text in requests
+    ]
+
+
+def _cut_kind(kind: str, device: str, width: int) -> str:
+    """Join a kind and its device. Only a kind that is too wide by itself is cut."""
+    return f"{kind if width_of(kind) < width - 1 else fitted(kind, max(width - 2, 1), name=False)} {device}"
 
 
 class AuditTable:
@@ -34,6 +52,8 @@ class AuditTable:
         self._wanted = [len(name) for name in names]
         self._widths: list[int] = []
         self._day = ""
+        self._short = {x: ShortNames(hosts=x in _HOST_COLUMNS) for x in _HOST_COLUMNS + _DEVICE_COLUMNS if x in names}
+        self._needed: dict[tuple[int, int], int] = {}  # by column and its share, so that it does not shrink again
         self._note_at = next((at for at, name in enumerate(names) if name not in _NOTE_CELLS), len(names))
 
     def render(self, records: Sequence[AuditRecord]) -> Segments:
@@ -49,7 +69,10 @@ class AuditTable:
         before, self._widths = self._widths, list(self._wanted)
         if self._width is not None:
             least = [_MIN_WIDTHS.get(name, 3) for name in self._names]
-            self._widths = share_widths(self._wanted, least, self._width - len(least) + 1)
+            columns = ColumnWidths(self._wanted, least, self._width - len(least) + 1)
+            for name in self._short:
+                self._shorten(name, records, rows, columns)
+            self._widths = columns.widths
         if self._width is None or sum(self._widths) + 2 * len(self._widths) <= self._width:
             self._widths = [each + 1 for each in self._widths]  # there is room for wider gaps
         if before != self._widths:
@@ -62,6 +85,22 @@ class AuditTable:
             yield from self._request(record, row) if record.effect else self._note(record, row)
             yield Segment.line()
 
+    def _shorten(self, name: str, records: Sequence[AuditRecord], rows: list[list[str]], columns: ColumnWidths) -> None:
+        """Shorten the names in one column of the rows, and settle its width."""
+        at = self._names.index(name)
+        width, short = columns.widths[at], self._short[name]
+        having = [(record, row) for record, row in zip(records, rows, strict=True) if at < len(row)]
+        if name == "what":
+            texts = _short_requests([(record, row[at]) for record, row in having], width, short)
+        else:
+            shown = short.within(width, (row[at] for _, row in having))
+            texts = [shown[row[at]] for _, row in having]
+        for (_, row), text in zip(having, texts, strict=True):
+            row[at] = text
+        least = self._needed.get((at, width), min(len(name), width) if name in _HOST_COLUMNS else width)
+        self._needed[at, width] = max([least, *map(width_of, texts)])
+        columns.settle(at, self._needed[at, width])
+
     def _cells(self, row: Sequence[str]) -> list[str]:
         return [
             fitted(text.rjust(width) if name == "ms" else text, width, name=name not in ("why", "caller"))
@@ -69,8 +108,6 @@ class AuditTable:
         ]
 
     def _request(self, record: AuditRecord, row: list[str]) -> Iterator[Segment]:
-        if "what" in self._names and width_of(row[at := self._names.index("what")]) > self._widths[at]:
-            row[at] = f"{record.kind} {fitted(record.device_name, self._widths[at] - len(record.kind) - 1)}"
         cells = self._cells(row)
         at = self._names.index("effect") if "effect" in self._names else 0
         yield Segment("".join(f"{cell} " for cell in cells[:at]))

@@ -5,14 +5,15 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from rich.table import Table
 from rich.text import Text
 
 from enforcer.audit.history.timeline import MARKS, STEPS
-from enforcer.cli.viewer.fit import fitted, share_widths, width_of
+from enforcer.cli.viewer.fit import ColumnWidths, fitted, width_of
 from enforcer.cli.viewer.page_model import Block, Grid, Lanes, Legend, Paragraph
+from enforcer.cli.viewer.short_names import ShortNames
 from enforcer.cli.views.render import cell
 from enforcer.frontend import advice
 from enforcer.frontend.output import Output
@@ -41,11 +42,14 @@ _MARKS = {
 _ORDER = "".join(MARKS)
 _NUMBER = re.compile(r"[0-9][0-9,.]*")
 _BAR = 16  # cells
+_HOST_COLUMNS, _DEVICE_COLUMNS = ("node", "holder"), ("LUN", "device", "part", "of")
 
 
 def draw(blocks: Iterable[Block], output: Output) -> None:
     """Draw the blocks, with an empty line before each title, heading and table."""
     width, spaced = output.console.width, True
+    hosts = ShortNames(hosts=True)
+    short = dict.fromkeys(_HOST_COLUMNS, hosts) | dict.fromkeys(_DEVICE_COLUMNS, ShortNames())
     for block in blocks:
         heads = isinstance(block, Paragraph) and block.tone in ("title", "heading")
         if not spaced and (heads or isinstance(block, Grid)):
@@ -59,19 +63,28 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
             case Paragraph(text, tone):
                 output.draw(cell(text, _TONES.get(tone, "")))
             case Grid():
-                output.draw(_grid(block, width))
+                output.draw(_grid(block, width, short))
             case Lanes():
-                output.draw(*_lanes(block, width))
+                output.draw(*_lanes(block, width, hosts))
             case Legend():
                 output.draw(*_legend(width))
 
 
-def _grid(grid: Grid, width: int) -> Table:
+def _grid(grid: Grid, width: int, short: Mapping[str, ShortNames]) -> Table:
+    """Lay out a table. ``short`` has the columns of names, by their headers."""
     rows = [[f"{x:,}" if isinstance(x, int) else for_terminal(x, PATH_LIMIT) for x in row] for row in grid.rows]
     wanted = [max(map(width_of, column)) for column in zip(grid.header, *rows, strict=True)]
     if grid.bars:
         wanted[0] = max(wanted[0], 24)  # so that several such tables line up
-    widths = share_widths(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
+    columns = ColumnWidths(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
+    for at, name in enumerate(grid.header):
+        if name in short and columns.widths[at] < wanted[at]:
+            shown = short[name].within(columns.widths[at], (row[at] for row in rows))
+            for row in rows:
+                row[at] = shown[row[at]]
+            least = len(name) if name in _HOST_COLUMNS and not grid.bars else columns.widths[at]
+            columns.settle(at, max([least, *map(width_of, shown.values())]))
+    widths = columns.widths
     bar = min(_BAR, width - sum(widths) - 2 * len(widths)) if grid.bars else 0
     table = Table(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="bold")
     for at, name in enumerate(grid.header):
@@ -113,13 +126,15 @@ def _legend(width: int) -> list[Text]:
     return lines
 
 
-def _lanes(lanes: Lanes, width: int) -> Iterator[Text]:
-    names = min(32, max((width_of(for_terminal(node)) for node in lanes.lanes), default=0))
+def _lanes(lanes: Lanes, width: int, short: ShortNames) -> Iterator[Text]:
+    """Draw each lane after its name, and the times below them."""
+    shown = short.within(32, map(for_terminal, lanes.lanes))
+    names = max(map(width_of, shown.values()), default=0)
     space = max(10, min(STEPS, width - names - 3))
     for node, lane in lanes.lanes.items():
         marks = "".join(
             max(lane[at * STEPS // space : (at + 1) * STEPS // space], key=_ORDER.index) for at in range(space)
         )
         runs = [(found[0], _MARKS.get(found[1], "")) for found in re.finditer(r"(.)\1*", marks)]
-        yield Text.assemble(fitted(for_terminal(node), names), " |", *runs, "|")
+        yield Text.assemble(fitted(shown[for_terminal(node)], names), " |", *runs, "|")
     yield cell(" " * (names + 1) + lanes.since + lanes.until.rjust(space + 2 - len(lanes.since)), "dim")

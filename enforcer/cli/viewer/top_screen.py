@@ -3,14 +3,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from textwrap import TextWrapper
 
 from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.viewer.columns import COLUMNS
-from enforcer.cli.viewer.fit import fitted, share_widths, width_of
+from enforcer.cli.viewer.fit import ColumnWidths, fitted, width_of
 from enforcer.cli.viewer.page_model import Paragraph, counted, format_time
+from enforcer.cli.viewer.short_names import ShortNames
 from enforcer.cli.viewer.top_snapshot import TopRow, TopSnapshot
 
 _ORDERS: dict[str, Callable[[TopRow], tuple[object, ...]]] = {
@@ -104,10 +105,9 @@ class TopScreen:
         return self.filter.lower() in " ".join((row.resource, row.use, *row.holders, *row.holders.values())).lower()
 
     def _matrix(self, snapshot: TopSnapshot, rows: list[TopRow], width: int) -> list[Paragraph]:
-        nodes, max_nodes = (
-            sorted({*snapshot.nodes, *(node for row in snapshot.rows for node in row.holders)}),
-            max(1, (width - 50) // 10),
-        )
+        """Return the header, and a line for each row with a column for each node in sight."""
+        nodes = all_nodes = sorted({*snapshot.nodes, *(node for row in snapshot.rows for node in row.holders)})
+        max_nodes = max(1, (width - 50) // 10)
         more = ["holder"] if len(nodes) > max_nodes else []  # its column may be out of sight
         max_nodes = max(1, max_nodes - len(more))
         self.left = max(0, min(self.left, len(nodes) - max_nodes))
@@ -115,10 +115,29 @@ class TopScreen:
         table = [["LUN", *more, *nodes, "since", "use"]]
         for row in rows:
             cells = [row.holders.get(node) or ("." if node in row.seen_by else "") for node in nodes]
-            holder = ["!" * row.dead + ",".join(row.holders)] if more else []
+            holder = [_holders(row, {})] if more else []
             table.append([row.resource, *holder, *cells, format_time(row.since, "%m-%d %H:%M"), row.use])
-        wanted = [max(map(width_of, column)) for column in zip(*table, strict=True)]
-        widths = share_widths(wanted, [8] * len(wanted), width - 2 * len(wanted) + 2)
+        columns = _columns_of(table, width)
+        # Names out of sight count too: a text must not stand for another name after a scroll.
+        places = range(1 + len(more), 1 + len(more) + len(nodes))
+        short = {node: node for node in all_nodes}
+        if any(width_of(table[0][at]) > columns.widths[at] for at in places) or (
+            more and any(width_of(line[1]) > columns.widths[1] for line in table)
+        ):
+            short = ShortNames(hosts=True).within(max(columns.widths[1 : places.stop]), all_nodes)
+            table[0][places.start : places.stop] = [short[node] for node in nodes]
+            for line, row in zip(table[1:], rows, strict=True):
+                line[1 : places.start] = [_holders(row, short)] * len(more)
+            columns = _columns_of(table, width)
+        for at in places:
+            columns.settle(at, max(columns.widths[at], width_of(table[0][at])))
+        names = [[x.resource for x in snapshot.rows], [_holders(x, short) for x in snapshot.rows]]
+        for at in range(places.start):
+            shown = ShortNames().within(columns.widths[at], names[at])
+            for line in table[1:]:
+                line[at] = shown[line[at]]
+            columns.settle(at, max([columns.widths[at], *(width_of(line[at]) for line in table[1:])]))
+        widths = columns.widths
         header, *texts = ("  ".join(map(fitted, cells, widths)) for cells in table)
         drawn = (
             Paragraph(text, "bad" if x.dead else "good" if x.holders else "")
@@ -131,6 +150,15 @@ class TopScreen:
             return f"Enter Done  Esc Clear  Filter: {self.filter}_"
         shown = f"F4 Filter{f': {self.filter}' if self.filter else ''}  F6 Sort: {list(_ORDERS)[self.order]}"
         return f"F1 Help  {shown}  F10 Quit  {place}{'  PAUSED' if self.paused else ''}"
+
+
+def _holders(row: TopRow, short: Mapping[str, str]) -> str:
+    return "!" * row.dead + ",".join(short.get(node, node) for node in row.holders)
+
+
+def _columns_of(table: list[list[str]], width: int) -> ColumnWidths:
+    wanted = [max(map(width_of, column)) for column in zip(*table, strict=True)]
+    return ColumnWidths(wanted, [8] * len(wanted), width - 2 * len(wanted) + 2)
 
 
 def _header_lines(snapshot: TopSnapshot) -> list[Paragraph]:
