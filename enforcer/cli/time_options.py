@@ -49,8 +49,10 @@ def _seconds_ago(text: str) -> int | None:
     """Add up a span such as ``1h30m``, or return None if the text is none. Case matters only for ``M``, a month."""
     if not (ago := _AGO.fullmatch(text)):
         return None
-    total = 0
-    for number, written in _SPAN.findall(ago[1]):
+    total, spans = 0, _SPAN.findall(ago[1])
+    for number, written in spans:
+        if len(spans) > 1 and (written == "M" or written.lower() == "ms"):
+            return None  # 1H30M means no months, and 1s500ms no minutes
         unit = "month" if written == "M" else written.lower()
         if not (seconds := _UNITS.get(unit) or _UNITS.get(unit.removesuffix("s"))):
             return None

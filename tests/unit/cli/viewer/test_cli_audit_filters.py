@@ -44,7 +44,7 @@ NOON = datetime(2027, 1, 9, 12, tzinfo=UTC)
 @pytest.mark.parametrize(
     ("text", "minutes"),
     [
-        *(("1M", 43830), ("-2M", 87660), ("1 month ago", 43830), ("1M 1m", 43831)),
+        *(("1M", 43830), ("-2M", 87660), ("1 month ago", 43830), ("1month 1m", 43831)),
         *(("1m", 1), ("1MIN", 1), ("2H", 120), ("1h30m", 90), ("1 hour 30 minutes ago", 90)),
         *(("yesterday 22:00", 840), ("Today 8:00:00", 240), ("today 13:00", -60), ("yesterday", 2160)),
     ],
@@ -53,7 +53,9 @@ def test_spans_and_days_mean_what_they_do_to_journalctl(text, minutes):
     assert NOON - parse_time_option(text, NOON) == timedelta(minutes=minutes)
 
 
-@pytest.mark.parametrize("text", ["", "1h30", "1h 2x", "5 ago", "yesterday 24:00", "yesterday noon"])
+@pytest.mark.parametrize(
+    "text", ["", "1h30", "1h 2x", "1H30M", "1s500ms", "5 ago", "yesterday 24:00", "yesterday noon"]
+)
 def test_a_time_that_is_understood_only_in_part_is_rejected(text):
     with pytest.raises(UsageError, match="is not a time"):
         parse_time_option(text, NOON)
