@@ -137,11 +137,11 @@ def _read_node(section: TomlTable, name: str, private: bool) -> FenceAgent:
 
 
 def _split_names(table: object, parts: tuple[str, ...]) -> list[tuple[str, ...]]:
-    """List the paths of the tables with an agent below this one. They come from a node's name without quotes."""
+    """List the paths of the nodes' tables below this one. They come from a name with dots and without quotes."""
     found: list[tuple[str, ...]] = []
     for key, value in table.items() if isinstance(table, dict) and len(parts) < MAX_KEY_PARTS else ():
         if isinstance(value, dict) and key not in KEYS:
-            found += [(*parts, key)] * ("agent" in value) + _split_names(value, (*parts, key))
+            found += [(*parts, key)] * any(each in KEYS for each in value) + _split_names(value, (*parts, key))
     return found
 
 

@@ -36,6 +36,7 @@ def test_each_table_is_a_node_with_its_agent() -> None:
         ("[fencing]\non_demand = 'yes'", 2, "must be true or false", "Write true or false"),
         ("[fencing]\non_demnd = true", 2, 'unknown key "on_demnd"', '"on_demand"'),
         ("[fencing]\nnode-1 = 'fence_ipmilan'", 2, 'unknown key "node-1"', "on_demand"),
+        ("[fencing.n.example.com.options]\nip = '192.0.2.1'", 1, "the dots split", '"n.example.com"'),
         ("[fencing.n]\n", 1, '"n" has no agent', "agent ="),
         ("[fencing.n.option]\nip = '192.0.2.1'", 1, 'unknown key "option"', '"options"'),
         ("[fencing.'a/b']\nagent = 'fence_ipmilan'", 1, "not the name of a node", "letters"),
