@@ -170,9 +170,8 @@ def wait_for_apt(root: Path = Path("/")) -> None:
 
 
 def _apt(*arguments: str) -> subprocess.CompletedProcess[str]:
-    wait_for_apt()
     return subprocess.run(
-        ["apt-get", "-qq", "-y", "-o", "DPkg::Lock::Timeout=-1", *arguments],
+        ["apt-get", "-qq", "-y", *arguments],
         capture_output=True,
         text=True,
         env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
@@ -194,22 +193,27 @@ def ensure(packages: tuple[str, ...] = PACKAGES) -> None:
         return
     if os.geteuid() != 0:
         raise NeedsRoot(f"run it as root once, which is needed for: apt-get install {' '.join(wanted)}")
-    wait_for_apt()  # first, or the other program's services would be kept from starting too
     print(f"packages: installing {' '.join(wanted)} (a minute or two)", file=sys.stderr, flush=True)
+    done = _install(wanted)
+    if done.returncode:  # the package lists may be old, or not there yet
+        print("packages: reading the package lists", file=sys.stderr, flush=True)
+        wait_for_apt()
+        updated = _apt("update")
+        done = _install(wanted) if updated.returncode == 0 else updated
+    if done.returncode:
+        raise PrerequisiteError(f"apt-get failed: {done.stderr.strip()[-500:]}")
+
+
+def _install(packages: list[str]) -> subprocess.CompletedProcess[str]:
+    """Try once to install packages, whose services start neither now nor at boot."""
+    wait_for_apt()  # first, or the other program's services would be kept from starting too
     boots, before = Path("/sbin/init").exists(), started_at_boot()
     try:
         with _no_service_started():
-            install = ("install", "--no-install-recommends", *wanted)
-            done = _apt(*install)
-            if done.returncode:  # the package lists may be old, or not there yet
-                print("packages: reading the package lists", file=sys.stderr, flush=True)
-                updated = _apt("update")
-                done = _apt(*install) if updated.returncode == 0 else updated
+            return _apt("install", "--no-install-recommends", *packages)
     finally:  # an interrupted installation has enabled some already
         if boots:  # in a container without an init nothing starts by itself
             keep_from_boot(started_at_boot() - before - BASIC)
-    if done.returncode:
-        raise PrerequisiteError(f"apt-get failed: {done.stderr.strip()[-500:]}")
 
 
 @contextmanager
