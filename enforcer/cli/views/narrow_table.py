@@ -16,7 +16,7 @@ from rich.text import Text
 from enforcer.frontend.advice import offers_confirm
 from enforcer.frontend.output import Output
 
-_GAP = 2
+GAP = 2
 _INDENT = 4
 _MIN_WRAP_WIDTH = 24  # columns that make it worthwhile to wrap a sentence beside its row
 
@@ -33,19 +33,19 @@ class NarrowTable:
         self._sentences = sentences
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        return _segments(self._lines(options.max_width), console)
+        return segments(self._lines(options.max_width), console)
 
     def _lines(self, width: int) -> Iterator[Text]:
-        widths = [max(each.cell_len for each in column) + _GAP for column in zip(*self._rows, strict=True)]
-        kept = max(1, sum(end - _GAP <= width for end in accumulate(widths)))
+        widths = [max(each.cell_len for each in column) + GAP for column in zip(*self._rows, strict=True)]
+        kept = max(1, sum(end - GAP <= width for end in accumulate(widths)))
         at = sum(widths[:-1])
         for row in self._rows:
             if self._sentences and kept == len(row) - 1 and width - at >= max(_MIN_WRAP_WIDTH, _longest_word(row[-1])):
                 first, *others = _wrap(row[-1].split(" "), width - at)
-                yield _side_by_side([*row[:-1], first], widths)
+                yield side_by_side([*row[:-1], first], widths)
                 yield from (Text(" " * at) + line for line in others)
                 continue
-            yield _side_by_side(row[:kept], widths)
+            yield side_by_side(row[:kept], widths)
             if row is not self._rows[0]:
                 yield from self._overflow_lines(row, kept, width)
 
@@ -68,7 +68,7 @@ class _WrappedText:
         self._text = text
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        return _segments(_wrap(self._text.split(" "), options.max_width), console)
+        return segments(_wrap(self._text.split(" "), options.max_width), console)
 
 
 def draw(output: Output, renderables: Iterable[RenderableType]) -> None:
@@ -77,14 +77,16 @@ def draw(output: Output, renderables: Iterable[RenderableType]) -> None:
     output.draw(*wrapped, crop=False)
 
 
-def _segments(lines: Iterable[Text], console: Console) -> Iterator[Segment]:
+def segments(lines: Iterable[Text], console: Console) -> Iterator[Segment]:
+    """Render lines as they are, however wide."""
     for line in lines:
         line.rstrip()
         yield from line.render(console)
         yield Segment.line()
 
 
-def _side_by_side(cells: Sequence[Text], widths: Sequence[int]) -> Text:
+def side_by_side(cells: Sequence[Text], widths: Sequence[int]) -> Text:
+    """Join cells into a line, each padded to its width."""
     padded = (Text.assemble(each, " " * (width - each.cell_len)) for each, width in zip(cells, widths, strict=False))
     return Text().join(padded)
 

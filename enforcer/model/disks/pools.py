@@ -40,7 +40,11 @@ class Pool:
     name: str = field(default="", compare=False)
 
     def __str__(self) -> str:
-        return f"{_KIND_NAMES[self.kind]} {self.name or self.id}"
+        return f"{self.kind_name} {self.name or self.id}"
+
+    @property
+    def kind_name(self) -> str:
+        return _KIND_NAMES[self.kind]
 
     @property
     def resource(self) -> ResourceId:
