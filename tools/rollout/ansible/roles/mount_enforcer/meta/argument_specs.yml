@@ -85,7 +85,7 @@ argument_specs:
         type: raw
         default: false
       mount_enforcer_fstab:
-        description: Whether to list the lines of fstab and crypttab that cannot wait for a lease. Only a package before 0.7.0 adds x-enforcer to the others.
+        description: Whether to list the lines of fstab and crypttab that cannot wait for a lease.
         type: raw
         default: false
       mount_enforcer_hold:
