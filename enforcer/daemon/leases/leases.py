@@ -39,6 +39,7 @@ from enforcer.model import lifecycle
 from enforcer.model.disks.pools import Pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, LeaseStatus
+from enforcer.model.lease_facts import existing_use_facts
 from enforcer.stores.interface import LeaseStore
 from enforcer.util.clock import boot_ns
 
@@ -261,7 +262,7 @@ class Leases:
 
         The lease admits further writers only if that use is seen after the grant.
         """
-        terms, facts = await self.terms_for_existing_use(device), {"use": device.in_use or "open"}
+        terms, facts = await self.terms_for_existing_use(device), existing_use_facts(device)
         terms = replace(terms, handover=self.current_terms(device).handover)
         outcome = await self.acquirer.acquire(LeaseNeed(device, None, facts, terms, vouched), budget_s)
         if isinstance(outcome, Denied):

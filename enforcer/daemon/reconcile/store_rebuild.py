@@ -16,6 +16,7 @@ from enforcer.daemon.named_leases.leases import NamedLeases
 from enforcer.model.disks.pools import Pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.lease_facts import existing_use_facts
 from enforcer.model.lease_names import resource_of
 from enforcer.stores.rebuilding import HasRebuilder, RebuildReport
 from enforcer.util import plural
@@ -109,7 +110,7 @@ class StoreRebuild:
             if device.in_use or counted:
                 used.append(device)
                 mode, extents = (await self._leases.terms_for_existing_use(device)).mode, dict(device.extents)
-                facts = {"use": device.in_use or "open"}
+                facts = existing_use_facts(device)
                 found += [
                     Lease(r, mode, self._me, 0, "", facts=facts, extents=extents.get(r, ())) for r in device.resources
                 ]

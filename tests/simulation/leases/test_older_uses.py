@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A use from before the installation ends while its disk is down. Only pages that may be dirty keep the lease."""
 
-from lab_site import TTL_S, ask, end, hold, works
+from lab_site import TTL_S, ask, end, hold, leases, works
 
 from tools.simulation import runs
 from tools.simulation.conditions import Fault
@@ -78,3 +78,12 @@ def test_an_ended_older_use_that_a_scan_reports_lets_no_writer_in_before_the_res
 
     result = runs.run(story, Setup("multipath", "reserve", install_s=1))
     assert not result.complaints, result.trace
+
+
+def test_the_lease_of_an_older_use_tells_other_nodes_the_name_of_its_volume():
+    def story(site):
+        hold(site, "mount")
+        leased(site)
+        assert [(x["facts"]["volume"], "use" in x["facts"]) for x in leases(site.nodes[1])] == [("vg/lv0", True)]
+
+    check_older(story, "volumes")
