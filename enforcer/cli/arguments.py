@@ -148,11 +148,15 @@ def _explain(parser: Parser) -> None:
 
 def _who(parser: Parser) -> None:
     parser.add_argument(
-        "name", nargs="?", metavar="DEVICE|NAME", help="a device, LUN, alias or node; vg:NAME for a group"
+        "name",
+        nargs="?",
+        metavar="DEVICE|NAME",
+        help="a device, a node, or a name that who prints; vg:NAME for a group",
     )
     parser.add_argument(
         "--cluster", action="store_true", help="what every node has mounted: where, since when, by whom"
     )
+    parser.add_argument("-v", "--verbose", action="store_true", help="show each lease, device, node and key")
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
@@ -373,7 +377,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {
         _events,
     ),
     "explain": ("explain why a request was permitted or refused", "enforcer explain E-1a2b3c-17", _explain),
-    "who": ("show who holds each lease, or the details of one device", "enforcer who /dev/sdb1", _who),
+    "who": ("show who holds what, or the details of one device", "enforcer who /dev/sdb1", _who),
     "uses": ("list what uses a filesystem or device on this node", "enforcer uses /srv/db", _uses),
     "mount": ("run the rule's preparation steps, then mount", "enforcer mount /srv/db", _mount),
     "umount": ("stop the services that use a filesystem, then unmount it", "enforcer umount /srv/db", _umount),

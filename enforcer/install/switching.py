@@ -103,7 +103,7 @@ class GateSwitch:
         yield from self._make_space()
         if self._mark.exists() or (self._run_dir / DETACHED).exists():
             yield from filter(None, [command_log.record(self._chosen, "on", "enforcer on starts the daemon")])
-            yield "keep other nodes from what you have mounted meanwhile, until enforcer who shows its lease as live"
+            yield "keep other nodes from what you have mounted meanwhile, until enforcer who shows it as held here"
         self._mark.unlink(missing_ok=True)
         (self._run_dir / DETACHED).unlink(missing_ok=True)
         try:

@@ -147,7 +147,7 @@ CODES: dict[str, FindingCode] = {
         "systemctl status enforcer-revoker",
     ),
     "reservation-missing": _critical(
-        StatusHeadline.AT_RISK, "a LUN lacks its reservation", "to see the keys at the storage array: enforcer who"
+        StatusHeadline.AT_RISK, "a LUN lacks its reservation", "to see the keys at the storage array: enforcer who -v"
     ),
     "reservations-separate": _critical(
         StatusHeadline.AT_RISK,
@@ -162,7 +162,7 @@ CODES: dict[str, FindingCode] = {
     ),
     "daemon-older": _warning(
         StatusHeadline.UNKNOWN,
-        "this older enforcerd does not say what it guards; try enforcer who",
+        "this older enforcerd does not say what it guards; try enforcer who -v",
         "systemctl restart enforcerd",
     ),
     "partly-audit": _warning(
@@ -325,7 +325,7 @@ CODES: dict[str, FindingCode] = {
         StatusHeadline.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"
     ),
     "lease-kept": _warning(StatusHeadline.BUT, "a lease is kept without a use", "to see what holds it: enforcer who"),
-    "reservation-left": _warning(StatusHeadline.BUT, "a reservation is left without a use", "enforcer who"),
+    "reservation-left": _warning(StatusHeadline.BUT, "a reservation is left without a use", "enforcer who -v"),
     "audit-log-loses": _warning(StatusHeadline.BUT, "the audit log loses records", "make room for the log"),
     "gate-unlocked": _warning(StatusHeadline.BUT, "the gate is unlocked", "wait: it locks itself again"),
     "gate-unpinned": _warning(

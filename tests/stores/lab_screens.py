@@ -71,7 +71,7 @@ def typed(told: dict[str, Any], command: str) -> str:
 def assert_nothing_looks_free(told: dict[str, Any], place: Path) -> None:
     """No screen gives the all-clear, and each names the store as the reason."""
     (place / "audit.log").touch()
-    commands = ["who", "who sdb", "who /srv", "fence confirm node-1", f"top --file {place}/audit.log"]
+    commands = ["who", "who -v", "who sdb", "who /srv", "fence confirm node-1", f"top --file {place}/audit.log"]
     commands += ["who --cluster", "who --cluster wwn-b"] if told["cluster-mounts"]["trouble"] else []
     screens = {command: typed(told, command).replace(str(place), "") for command in commands}
     wrong = [(command, words) for command, said in screens.items() for words in _ALL_CLEAR if words in said]

@@ -75,7 +75,7 @@ def _whole_lun(options: Namespace, device: Device) -> str:
     """Return the device's LUN. Raises EnforcerError unless the device is one whole LUN."""
     if not device.resources or any(r.path for r in device.resources):
         luns = " ".join(sorted({r.lun for r in device.resources}))
-        hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who lists the LUNs"
+        hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who -v lists the LUNs"
         raise UsageError(f"{for_terminal(options.device)} is not a whole LUN", hint=hint)
     return device.resources[0].lun
 

@@ -28,7 +28,7 @@ def run(options: Namespace, output: Output) -> int:
     reports_keys = data.pop("tells_keys", False)
     from enforcer.cli.views.leased_pools import leased_pools, pools_of
 
-    pools = leased_pools(data)
+    pools, whole = leased_pools(data), data
     if options.name:
         data = select(data, options.name)
         group = _group(options, known=bool(data["devices"]))
@@ -61,9 +61,15 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    from enforcer.cli.views import layer_table, narrow_table, who_tables
+    from enforcer.cli.views import layer_table, narrow_table, who_summary, who_tables
 
-    narrow_table.draw(output, layer_table.render(data) if data.get("layers") else who_tables.render(data))
+    if data.get("layers"):
+        view = layer_table.render(data)
+    elif options.verbose:
+        view = who_tables.render(data)
+    else:
+        view = who_summary.render(data, whole if options.name else None)
+    narrow_table.draw(output, view)
     return Exit.OK
 
 
@@ -119,27 +125,37 @@ def _show_cluster_mounts(options: Namespace, output: Output) -> int:
 
 
 def select(data: Mapping[str, object], name: str) -> dict[str, object]:
-    """Return the part of the answer that concerns a device, a LUN, a pool, or a node."""
+    """Return the part of the answer that concerns a use, a device, a LUN, a pool, or a node."""
+    from enforcer.cli.views.held_uses import held_uses
     from enforcer.cli.views.leased_pools import pools_of
+    from enforcer.cli.views.use_table import short_node_names
     from enforcer.model.disks.resource import ResourceId, ResourceSet
     from enforcer.model.lease_names import name_of
     from enforcer.policy.checks import spellings
 
-    devices = _matching_devices(data, name)
+    node_name = next((full for full, short in short_node_names(data).items() if short == name), name)
+    uses = (use for use in held_uses(data) if name in {use.name, use.label} - set(map(str, use.resources)))
+    of_uses = {id(lease) for use in uses for lease in use.leases}
+    devices = _matching_devices(data, name, node_name)
     resources = [ResourceId.parse(r) for device in devices for r in texts(device, "resources")]
     resources += map(ResourceId.parse, spellings.interpret_mask(name).surely)
     wanted = ResourceSet(resources)
     leases = [
         lease
         for lease in mappings(data, "leases")
-        if name in (text(mapping(lease, "holder"), "node"), name_of(ResourceId.parse(text(lease, "resource"))))
+        if id(lease) in of_uses
+        or text(mapping(lease, "holder"), "node") == node_name
+        or name_of(ResourceId.parse(text(lease, "resource"))) == name
+        or text(mapping(lease, "facts"), "use") == f"mounted at {name}"
         or text(mapping(lease, "facts"), "target") in {name, name.rstrip("/")} - {""}
         or any(name in (pool.name, pool.id, str(pool.resource)) for pool in pools_of(lease))
         or wanted.overlaps(ResourceId.parse(text(lease, "resource")))
     ]
     luns = {resource.lun for resource in resources}
     nodes = [
-        node for node in mappings(data, "nodes") if text(node, "node") == name or luns.intersection(texts(node, "luns"))
+        node
+        for node in mappings(data, "nodes")
+        if text(node, "node") == node_name or luns.intersection(texts(node, "luns"))
     ]
     names = {text(device, "name") for device in devices}
     found: dict[str, object] = {"leases": leases, "devices": devices, "nodes": nodes}
@@ -152,20 +168,25 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     return found | {"disagreements": [text(each, "message") for each in about], "disagreements_about": about}
 
 
-def _matching_devices(data: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
+def _matching_devices(data: Mapping[str, object], name: str, node_name: str) -> list[Mapping[str, object]]:
     """List the devices that a name means.
 
-    It may be a name that ``who`` prints, one that a rule takes, or a link or tag.
+    It may be a name that ``who`` prints, one that a rule takes, or a link or tag. ``node_name`` is the name with
+    its domain, if it is a node's.
     """
     from fnmatch import fnmatchcase
 
     from enforcer.cli.planning.find_device import device_number
+    from enforcer.cli.views.disk_names import DiskNames
     from enforcer.policy.checks import spellings
 
     devices = [(device, _names(device)) for device in mappings(data, "devices")]
     if found := [device for device, names in devices if name in names or name.removeprefix("/dev/") in names]:
         return found
-    if any(text(node, "node") == name for node in mappings(data, "nodes")):
+    printed = DiskNames(data)
+    if found := [device for device, _ in devices if printed.of_device(device) == name]:
+        return found
+    if any(text(node, "node") == node_name for node in mappings(data, "nodes")):
         return []  # a volume may be called as a node is
     for masks in spellings.expand_masks((name,)):
         if found := [device for device, names in devices if any(fnmatchcase(x, m) for x in names for m in masks)]:

@@ -102,7 +102,7 @@ def _keys(lease: Answer, names: DiskNames) -> Iterator[Hashable]:
         yield "btrfs", target
     # Uses that were granted in one step share their token, so it only counts where the facts tell them apart.
     if target or text(facts, "use") or text(facts, "kind") == UseKind.DM_LOAD:
-        yield number(lease, "token"), volume, target, text(facts, SET), text(facts, "use")
+        yield number(lease, "token"), volume, target, text(facts, SET), text(facts, "use"), liveness(lease)
 
 
 def _describe(leases: Sequence[Answer], names: DiskNames, conflicts: ResourceSet) -> HeldUse:

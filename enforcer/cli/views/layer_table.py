@@ -15,7 +15,8 @@ from rich.text import Text
 from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell
-from enforcer.cli.views.who_tables import fencing_advice, pool_tables, reservation_tables, why_unidentified
+from enforcer.cli.views.who_alarms import alarms
+from enforcer.cli.views.who_tables import pool_tables, reservation_tables, why_unidentified
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 
 Row = tuple[str, str, str]  # layer, whom it names, what it says
@@ -47,11 +48,8 @@ def render(data: Mapping[str, object]) -> list[RenderableType]:
         found += [NarrowTable(("  layer", "names", "says"), cells, sentences=True), Text("")]
     for table in (*pool_tables(data), *reservation_tables(data)):
         found += [table, Text("")]
-    for lease in mappings(data, "leases"):
-        found += fencing_advice(lease)
-    disagreements = texts(data, "disagreements")
-    found += [cell(f"! {line}", "bold red", MAX_SENTENCE_LENGTH) for line in disagreements]
-    return found if disagreements else [*found, Text("all layers agree", style="green")]
+    found += alarms(data)
+    return found if texts(data, "disagreements") else [*found, Text("all layers agree", style="green")]
 
 
 def _name_rows(device: Mapping[str, object]) -> Iterator[Row]:

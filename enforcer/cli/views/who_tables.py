@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The tables of ``enforcer who``: leases, pools, devices, nodes and reservations."""
+"""The tables of ``enforcer who -v``: leases, pools, devices, nodes and reservations."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
 from rich.console import RenderableType
-from rich.table import Table
 from rich.text import Text
 
 from enforcer.audit.read.view import parse_time
@@ -15,6 +14,7 @@ from enforcer.cli import uncertainty as cli_uncertainty
 from enforcer.cli.views.liveness import liveness
 from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell, plain_text
+from enforcer.cli.views.who_alarms import alarms
 from enforcer.util.escape import PATH_LIMIT
 from enforcer.util.json_fields import mapping, mappings, number, text, texts
 
@@ -23,61 +23,28 @@ _STATE_STYLES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "clos
 
 
 def render(data: Mapping[str, object]) -> list[RenderableType]:
-    """Render the view of ``who``: leases, devices (guarded first), nodes, then disagreements."""
-    renderables: list[RenderableType] = []
-    leases = mappings(data, "leases")
-    if leases:
-        renderables.append(_lease_table(leases))
-    elif cli_uncertainty.uncertainty_reason(data):
-        renderables.append(Text("the leases are not known", style="yellow"))
-    else:
-        renderables.append(Text("no leases", style="dim"))
-    for table in pool_tables(data):
-        renderables += [Text(""), table]
-    devices = mappings(data, "devices")
-    if devices:
-        renderables += [Text(""), _device_table(sorted(devices, key=_guarded_first))]
-    nodes = mappings(data, "nodes")
-    if nodes:
-        renderables += [Text(""), _node_table(nodes)]
-    for table in reservation_tables(data):
-        renderables += [Text(""), table]
-    for lease in leases:
-        renderables += fencing_advice(lease)
+    """Render the view of ``who -v``: leases, devices (guarded first), nodes, then disagreements."""
+    leases, devices = mappings(data, "leases"), mappings(data, "devices")
+    renderables: list[RenderableType] = [_lease_table(leases) if leases else no_leases(data)]
+    device_tables = [_device_table(sorted(devices, key=_guarded_first))] if devices else []
+    for each in (*pool_tables(data), *device_tables, *node_tables(data), *reservation_tables(data)):
+        renderables += [Text(""), each]
+    lines = [*cluster_lines(data), *alarms(data)]
+    return [*renderables, Text(""), *lines] if lines else renderables
+
+
+def no_leases(data: Mapping[str, object]) -> Text:
+    """Return the line that stands for an empty table of leases."""
+    if cli_uncertainty.uncertainty_reason(data):
+        return Text("the leases are not known", style="yellow")
+    return Text("no leases", style="dim")
+
+
+def cluster_lines(data: Mapping[str, object]) -> list[Text]:
+    """Return the line of the cluster manager, or nothing if there is none."""
     cluster = mapping(data, "cluster")
-    if text(cluster, "view") not in ("", "none"):
-        renderables += [
-            Text(""),
-            cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red"),
-        ]
-    renderables += [cell(f"! {message}", "bold red") for message in _other_disagreements(data)]
-    return renderables
-
-
-def _other_disagreements(data: Mapping[str, object]) -> list[str]:
-    """List the disagreements, except those about a stranded holder.
-
-    :func:`fencing_advice` has shown their command.
-    """
-    stranded = (lease for lease in mappings(data, "leases") if text(lease, "liveness") == "stranded")
-    boots = {text(mapping(lease, "holder"), "boot_id") for lease in stranded} - {""}
-    messages = texts(data, "disagreements")
-    shown = {text(each, "message") for each in mappings(data, "disagreements_about") if text(each, "boot_id") in boots}
-    return [each for each in messages if each not in shown]
-
-
-def fencing_advice(lease: Mapping[str, object]) -> list[Table | Text]:
-    """Render the command to type for a stranded lease, and nothing for any other."""
-    if text(lease, "liveness") != "stranded":
-        return []
-    node, boot = text(mapping(lease, "holder"), "node"), text(mapping(lease, "holder"), "boot_id")
-    message = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
-    uncertainty = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
-    return [
-        *uncertainty,
-        cell(message, "bold yellow"),
-        cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold"),
-    ]
+    style = "" if text(cluster, "quorum") == "held" else "bold red"
+    return [cell(text(cluster, "detail"), style)] if text(cluster, "view") not in ("", "none") else []
 
 
 def pool_tables(data: Mapping[str, object]) -> list[NarrowTable]:
@@ -173,7 +140,9 @@ def why_unidentified(device: Mapping[str, object]) -> str:
     return ": ".join(filter(None, (text(device, "unidentified", PATH_LIMIT), text(device, "remedy"))))
 
 
-def _node_table(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
+def node_tables(data: Mapping[str, object]) -> list[NarrowTable]:
+    """Return the table of nodes, or nothing if there is none."""
+    nodes = mappings(data, "nodes")
     header = ("node", "live", "boot id", "policy", "LUNs")
     rows = []
     digests = {text(node, "policy_digest") for node in nodes}
@@ -187,4 +156,4 @@ def _node_table(nodes: Sequence[Mapping[str, object]]) -> NarrowTable:
             cell(f"{len(texts(node, 'luns'))}{', older enforcer' if node.get('older') is True else ''}"),
         )
         rows.append(row)
-    return NarrowTable(header, rows)
+    return [NarrowTable(header, rows)] if rows else []

@@ -70,6 +70,7 @@ def describe_device(known: KnownDevice, tables: Tables, leases: Leases) -> dict[
         "name": dev_info.name,
         "resources": [str(r) for r in dev_info.resources],
         "aliases": [for_terminal(a) for a in dev_info.aliases],
+        **({"multipath": True} if dev_info.carrier else {}),
         "state": state.name.lower(),
         "token": int(entry.token) if entry is not None else 0,
         "uses": leases.uses.permitted_count(dev_info.dev),

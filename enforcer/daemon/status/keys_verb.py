@@ -32,7 +32,7 @@ class KeysVerb:
         """Read the ``luns`` that the request names, or else all that have a roster."""
         asked = request.get("luns")
         if asked is not None and not (isinstance(asked, list) and all(isinstance(lun, str) for lun in asked)):
-            raise UsageError("luns must be a list of names", hint="enforcer who lists them")
+            raise UsageError("luns must be a list of names", hint="enforcer who -v lists them")
         rosters: Mapping[str, tuple[RosterMember, ...]] = {}
         nodes = {self._reservations.me.node}
         with contextlib.suppress(EnforcerError, TimeoutError):  # a silent store hides no key

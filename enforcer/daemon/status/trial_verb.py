@@ -78,7 +78,7 @@ class TrialVerb:
         """Return the LUN's map, or else a path. Raises EnforcerError."""
         ports = self._reservations.member(lun).ports if self._catalogue.on_lun(lun) else None
         if ports is None or not ports.paths():
-            raise EnforcerError(f"this node has no path to {lun}", hint="enforcer who lists its LUNs")
+            raise EnforcerError(f"this node has no path to {lun}", hint="enforcer who -v lists its LUNs")
         disk = (*ports.maps(), *ports.paths())[0]
         if names := [str(r) for r in disk.resources if str(r) != lun]:
             why = f"{lun} cannot be reserved: it is leased as {' and '.join(names)} too"

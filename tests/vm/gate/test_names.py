@@ -223,6 +223,7 @@ def test_hostile_devices_and_lease_facts_are_shown_escaped_by_every_verb(
     )
     ids = [refused["id"], permitted["id"], records[0]["id"], name.decode()]
     verbs = [["audit"], ["who"], ["status"], *(["explain", event] for event in ids), ["who", name.decode()]]
+    verbs.append(["who", "-v"])  # only this shows the names of all devices
     words = [verb + more for verb in verbs for more in ([], ["--json"])]
     for node in (one, two):
         node.put("/run/words", json.dumps(words))

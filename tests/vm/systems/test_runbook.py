@@ -70,7 +70,7 @@ def test_while_etcd_is_down_the_gate_stays_off_a_service_starts_by_hand_and_the_
     site.comes_to_find(one, "peer-unguarded")
     assert "enforcer on" in down(one, "enforcer status --cluster")
     switch_on(site, two)
-    assert "node-2" in down(two, "enforcer who")
+    assert re.search(r"node-2 +held", down(two, "enforcer who"))
     only_this_node_gets_the_disk(site, two)
     site.sh(two, "ls /srv/auto/file; systemctl stop srv-auto.mount")
 
@@ -99,7 +99,7 @@ def test_a_split_brain_is_repaired_and_its_logs_show_what_happened(site):
     most_s = time.monotonic() - before_s
     site.on_both(lambda node: site.comes_to_find(node, "two-writers"))
     assert "IN USE ON TWO NODES" in types(one, "enforcer status")
-    assert "node-2" in types(one, "enforcer who")
+    assert re.search(r"node-[12] +conflict", types(one, "enforcer who"))
     assert "/srv/db" in types(two, "enforcer uses DEVICE")
     two.power_off()
     assert "is confirmed as fenced" in confirm_as_dead(site, one)

@@ -71,7 +71,7 @@ chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml
 mkdir {HERE}
 """
 _TOLD = (
-    "crm_mon -1rf; enforcer status; enforcer who; enforcer audit | tail -n 30; journalctl -b -n 150 -o short-precise"
+    "crm_mon -1rf; enforcer status; enforcer who -v; enforcer audit | tail -n 30; journalctl -b -n 150 -o short-precise"
 )
 ETCD = f"http://{network.etcd_address(1)}"
 LEASE_WWN = 0x5000C500_15EA7110

@@ -57,7 +57,7 @@ find /etc -xdev -type f ! -name .updated -exec md5sum {{}} + | sed -E 's/^([0-9a
 _PASSING = re.compile(r"systemd-|modprobe@|run-credentials-|sys-|dbus|ldconfig|e2scrub|/run/credentials/")
 _TOLD = """
 systemctl --failed --no-pager; systemctl list-jobs --no-pager; findmnt -t ext4; sanlock client status
-enforcer status; enforcer who; tail -n 8 /var/log/enforcer/audit.jsonl; tail -n 15 /var/log/sanlock.log
+enforcer status; enforcer who -v; tail -n 8 /var/log/enforcer/audit.jsonl; tail -n 15 /var/log/sanlock.log
 journalctl -b -n 120 -o short-monotonic --no-pager
 """
 

@@ -71,19 +71,19 @@ def test_a_partition_is_not_tried(daemon, enforcer):
     assert code == 2 and "try wwn-a" in said and len(daemon.requests) == 1
 
 
-@pytest.mark.parametrize("name", [(), ("sdzz1",)])
+@pytest.mark.parametrize("name", [("-v",), ("sdzz1",)])
 def test_the_who_command_shows_the_keys_by_node(daemon, enforcer, name):
     daemon.replies |= {"reservations": {"reservations": RESERVED}, "layers": {"layers": [{"dev": "250:17"}]}}
     rows = [" ".join(line.split()) for line in enforcer("who", *name)[1].splitlines()]
     assert {"wwn-a WERO node-1 0x4d45 writer, holds", "wwn-a WERO foreign 0x1234 registered"} <= set(rows)
-    assert daemon.requests[-1].get("luns") == (["wwn-a"] if name else None)
+    assert daemon.requests[-1].get("luns") == (["wwn-a"] if name == ("sdzz1",) else None)
     fits(told := json.loads(enforcer("who", *name, "--json")[1]), "who")
     assert told["reservations"] == RESERVED
 
 
 def test_the_who_command_works_with_a_daemon_that_knows_no_keys(daemon, enforcer):
     daemon.replies["who"] = {"devices": DEVICES}
-    code, said = enforcer("who")
+    code, said = enforcer("who", "-v")
     assert code == 0 and "sdzz" in said and len(daemon.requests) == 1
 
 

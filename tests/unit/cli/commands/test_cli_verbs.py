@@ -22,9 +22,9 @@ from enforcer.util.errors import Exit
 def test_the_commands_who_status_and_fence_ask_the_daemon(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": WHO, "status": STATUS, "fence-confirm": {"resources": ["wwn-0x5000c500aa/p1"]}}
     here = ["--socket", str(daemon.path)]
-    assert main(["who", *here]) == 0
+    assert main(["who", "-v", *here]) == 0
     text = printed(capsys)
-    assert "node-1" in text and "! wwn-0x5000c500aa/p1 is stranded" in text and "system: holds /" in text
+    assert "! node-1 is gone but may still write" in text and "system: holds /" in text
     assert "the kernel table of node-2 says live" in text
     assert main(["status", *here]) == 0
     assert "yes, mode enforce" in printed(capsys)

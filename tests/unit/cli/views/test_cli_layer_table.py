@@ -91,7 +91,7 @@ def test_the_who_command_says_where_a_name_came_from_and_what_to_do_without_one(
     why = {"unidentified": "sda1 reports no identity", "remedy": "give it a name in [disks]", "system": ""}
     devices = [{**named, "named_by": "page 83h"}, {**nameless, **why}]
     daemon.replies = {"who": {**WHO, "devices": devices}}
-    main(["who", "--socket", str(daemon.path)])
+    main(["who", "-v", "--socket", str(daemon.path)])
     lines = printed(capsys).splitlines()
     assert next(line for line in lines if line.startswith("sdb1")).endswith("page 83h")
     assert any("sda1 reports no identity: give it a name in [disks]" in line for line in lines)

@@ -31,7 +31,7 @@ def answers(resource, node):
     }
 
 
-@pytest.mark.parametrize("words", [[], ["--cluster"], ["sdb1"]])
+@pytest.mark.parametrize("words", [["-v"], ["--cluster"], ["sdb1"]])
 @pytest.mark.parametrize(("resource", "node"), [(f"{LUN}/p1", "node-1"), (f"{LUN}/p1", NODE), (VOLUME, NODE)])
 @pytest.mark.parametrize("width", [80, 60])
 def test_lines_fit_and_names_stay_whole(daemon, monkeypatch, capsys, words, resource, node, width):
@@ -47,7 +47,7 @@ def test_lines_fit_and_names_stay_whole(daemon, monkeypatch, capsys, words, reso
 
 def test_guarded_devices_come_first(daemon, capsys):
     daemon.replies = answers(LUN, NODE)
-    main(["who", "--socket", str(daemon.path)])
+    main(["who", "-v", "--socket", str(daemon.path)])
     assert re.findall(r"(?m)^sd\w+", capsys.readouterr().out) == ["sdb1", "sda1"]
 
 
