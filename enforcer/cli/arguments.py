@@ -197,6 +197,7 @@ def _only_json(parser: Parser) -> None:
 
 
 def _status(parser: Parser) -> None:
+    parser.add_argument("-v", "--verbose", action="store_true", help="also show ids, versions and the keeper's state")
     parser.add_argument("--counters", action="store_true", help="also show the counts of requests and records")
     parser.add_argument("--cluster", action="store_true", help="show every node of the cluster, and all their findings")
     parser.add_argument("--check", action="store_true", help="print and exit as a monitoring plug-in does")

@@ -28,6 +28,8 @@ def sections(leases: Iterable[HeldLease]) -> dict[str, object]:
     for (section, node, boot_id), own in sorted(boots.items()):
         entry: dict[str, object] = {"node": node, "boot_id": boot_id}
         entry["resources"] = sorted({str(held.lease.resource) for held in own})
+        if any(held.lease.facts.get("volume") for held in own):
+            entry["names"] = sorted({held.lease.facts.get("volume") or str(held.lease.resource) for held in own})
         flags = {
             "reserved": all(held.liveness is Liveness.PREEMPTIBLE for held in own),
             "name_in_use": any(held.namesake for held in own),
@@ -43,6 +45,8 @@ def with_blockers(
     boots: dict[tuple[str, str], dict[str, object]] = {}
     for boot in (*mappings(status, "stranded"), *mappings(sections(blockers), "stranded")):
         entry = boots.setdefault((text(boot, "node"), text(boot, "boot_id")), {**boot})
+        if "names" in entry or "names" in boot:
+            entry["names"] = sorted({*_names(entry), *_names(boot)})
         entry["resources"] = sorted({name for x in (entry, boot) for name in cast("list[str]", x["resources"])})
         if not boot.get("reserved"):
             entry.pop("reserved", None)
@@ -53,10 +57,15 @@ def findings(status: Mapping[str, object]) -> Iterator[Finding]:
     spared = {text(missed, "node") for missed in mappings(status, "missed_keys")}
     for boot in mappings(status, "stranded"):
         node = text(boot, "node")
-        message = f"{format_names(texts(boot, 'resources'))}: stranded, {node} is gone but may still write"
+        message = f"{format_names(_names(boot))}: stranded, {node} is gone but may still write"
         if boot.get("reserved") and node not in spared:
             message += f"; a use on a node with [lost] reservation evicts {node} first"
         yield finding("stranded", node, message, _remedy_to_free(boot, text(mapping(status, "store"), "kind")))
+
+
+def _names(boot: Mapping[str, object]) -> tuple[str, ...]:
+    """Name a boot's leases, with GROUP/VOLUME for those of a volume."""
+    return texts(boot, "names") or texts(boot, "resources")
 
 
 def _remedy_to_free(boot: Mapping[str, object], store: str) -> str:

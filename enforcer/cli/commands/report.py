@@ -85,7 +85,7 @@ def _collect(options: Namespace, output: Output) -> list[ReportPart]:
     dirs = [word for place in paths.policy_dirs if os.access(place, os.F_OK) for word in ("--dir", place)]
     commands = {  # the self-test is last, because it writes records of its own
         "doctor": [*ours, "doctor", *named],
-        "status": [*ours, "status", "--counters"],
+        "status": [*ours, "status", "--verbose", "--counters"],
         "settings": [*ours, "config", "check", "--json", *named],
         "policy": [*ours, "policy", "show", *dirs],
         "records": [*ours, "audit", "--json", "-n", str(RECORDS), "--file", f"{paths.log_dir}/audit.jsonl"],

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The command ``status``: show the protection of this node or its cluster, and the findings.
 
-``cli/views/status_grid.py`` draws the screen.
+``cli/views/status_screen.py`` draws the screen.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from enum import IntEnum
 from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, NotRunning
+from enforcer.util.json_fields import mapping, mappings
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
     from enforcer.cli.views.headline import Headline
 
 _MAX_CHECK_LINES = 20
+_WHO_TIMEOUT_S = 3.0
 
 
 class _PluginStatus(IntEnum):
@@ -45,15 +47,27 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
-    from enforcer.cli.views import cluster_table, narrow_table, render, status_grid
+    from enforcer.cli.views import cluster_table, narrow_table, render, status_screen
 
     first = _headline(data, cluster=cluster)
     if cluster:
-        narrow_table.draw(output, [render.cell(first, first.style), *cluster_table.render(data)])
+        body = cluster_table.render(data)
     else:
-        counters = options.counters
-        narrow_table.draw(output, [render.cell(first, first.style), *status_grid.render(data, counters=counters)])
+        who = _ask_who(options, mapping(data, "store"))
+        body = status_screen.render(data, who, verbose=options.verbose, counters=options.counters)
+    narrow_table.draw(output, [render.cell(first, first.style), *body])
     return Exit.OK
+
+
+def _ask_who(options: Namespace, store: Mapping[str, object]) -> Mapping[str, object]:
+    """Ask for the nodes and leases. The verdict must not wait long for a store that is slow."""
+    if store.get("reachable") is not True:
+        return {}
+    fields = {"nearby": True} if store.get("kind") == "kubernetes" else {}  # its API server is shared
+    try:
+        return ControlClient(options.socket, timeout=_WHO_TIMEOUT_S).ask("who", fields)
+    except EnforcerError as error:
+        return {"trouble": str(error)}
 
 
 def _ask(options: Namespace, *, cluster: bool) -> Mapping[str, object]:
@@ -84,7 +98,6 @@ def _run_as_plugin(options: Namespace, output: Output, *, cluster: bool) -> _Plu
     from enforcer.health import answers
     from enforcer.model.findings import Severity, worst_severity
     from enforcer.util.escape import for_terminal
-    from enforcer.util.json_fields import mappings
 
     try:
         data = _ask(options, cluster=cluster)

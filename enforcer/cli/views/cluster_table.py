@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The view of ``status --cluster``: one row for each node, the leases, then the findings."""
+"""The view of ``status --cluster``: one row for each node, who holds what, then the findings."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ from enforcer.audit.sentence import localize_times
 from enforcer.cli.views import finding_lines
 from enforcer.cli.views.narrow_table import NarrowTable
 from enforcer.cli.views.render import cell
-from enforcer.cli.views.who_tables import liveness_cell
+from enforcer.cli.views.use_table import use_table
 from enforcer.health import answers
 from enforcer.util.json_fields import mapping, mappings, number, text
+from enforcer.util.plural import counted
 
 Facts = Mapping[str, object]
 _HEADER = ("node", "health", "version", "gate", "mode", "policy", "ttl", "LUNs")
-_MAX_SILENT_NODES, _MAX_LEASES = 5, 20
+_MAX_SILENT_NODES, _MAX_USES = 5, 20
 _HEALTH_STYLES = {"ok": "green", "unknown": "yellow", "warning": "bold yellow", "critical": "bold red"}
 _ORDER = {health: place for place, health in enumerate(_HEALTH_STYLES)}
 
@@ -29,7 +30,7 @@ def render(data: Facts) -> list[RenderableType]:
     nodes = sorted(mappings(data, "nodes"), key=lambda node: _ORDER.get(text(node, "health"), 1))
     usual = {key: _most_common(nodes, key) for key in ("version", "policy_digest", "ttl_s")}
     found: list[RenderableType] = [NarrowTable(_HEADER, [_row(node, usual) for node in nodes])]
-    found += [*_silent_node_lines(data), *_leases(data)]
+    found += [*_silent_node_lines(data), *_uses(data)]
     lines = [cell(message, style, 4096) for message, style in finding_lines.lines(answers.cluster_findings(data))]
     if error := text(data, "trouble", 1024):
         lines.append(cell(f"! only this node is shown, the store did not answer: {error}", "bold red"))
@@ -50,16 +51,16 @@ def _silent_node_lines(data: Facts) -> Iterator[Text]:
         yield cell(f"and {more} more, which --json lists")
 
 
-def _leases(data: Facts) -> Iterator[RenderableType]:
-    leases = mappings(data, "leases")
-    rows = [
-        (cell(text(each, "resource")), cell(text(each, "node")), liveness_cell(each), cell(text(each, "use")))
-        for each in leases[:_MAX_LEASES]
+def _uses(data: Facts) -> Iterator[RenderableType]:
+    # A daemon of 0.6.0 sends neither ``holder`` nor ``facts``.
+    leases = [
+        {"holder": {"node": each.get("node")}, "facts": {"comm": each.get("use")}, **each}
+        for each in mappings(data, "leases")
     ]
-    if rows:
-        yield from (Text(""), NarrowTable(("lease", "holder", "liveness", "use"), rows))
-    if more := len(leases) - len(rows) + number(data, "more_leases"):
-        yield cell(f"and {more} more, which enforcer who lists")
+    if table := use_table({**data, "leases": leases}, limit=_MAX_USES):
+        yield from (Text(""), *table)
+    if more := number(data, "more_leases"):
+        yield cell(f"{counted(more, 'further lease is', 'further leases are')} not counted here")
 
 
 def _most_common(nodes: list[Facts], key: str) -> str:

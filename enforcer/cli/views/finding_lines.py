@@ -3,10 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-from enforcer.health import answers
 from enforcer.model.findings import Finding, Severity
 
 _MAX_PER_CODE = 5  # of one code
@@ -15,11 +14,6 @@ _STYLES = {Severity.CRITICAL: "bold red", Severity.WARNING: "bold yellow", Sever
 
 def line(found: Finding) -> str:
     return f"{found.message} [{found.code}{', accepted' if found.accepted else ''}]"
-
-
-def status_lines(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
-    """Yield the last lines of ``enforcer status``."""
-    return lines(answers.findings(status))
 
 
 def lines(found: Iterable[Finding]) -> Iterator[tuple[str, str]]:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from shlex import quote
 
+from enforcer.cli.views.if_lost import Takeover, choose_takeover
 from enforcer.model.lease_names import is_name
 from enforcer.settings import FencingSettings
 from enforcer.util.argparser import did_you_mean
@@ -59,36 +60,37 @@ def forecast_leases(
 
 
 def _outcome(lease: DaemonAnswer, status: DaemonAnswer, fencing: FencingSettings) -> tuple[str, str, str]:
-    node, boot_id = (text(mapping(lease, "holder"), key) for key in ("node", "boot_id"))
-    guarantee, store = text(lease, "guarantee"), text(mapping(status, "store"), "kind")
-    confirm = f"enforcer fence confirm {quote(node)} --boot-id {quote(boot_id)}"
     if text(lease, "liveness") in ("fenced", "rebooted", "silent"):
         return "free", "It can be taken over already.", ""
-    if store == "external":
-        return "unknown", "The external lease store decides when it is free.", ""
-    if store == "etcd" and guarantee in ("cut", "watchdog"):
-        within = mapping(status, "lost").get("worst_takeover_s")
-        return "by-time", f"It is free within {within} s, because its holder fences itself ({guarantee}).", ""
-    if guarantee == "reservation":
-        return "preempted", "A node that has the LUN in [lost] reservation shuts the holder out, and takes it.", ""
-    if node in fencing.nodes and fencing.on_demand:
-        return (
+    node, boot_id = (text(mapping(lease, "holder"), key) for key in ("node", "boot_id"))
+    guarantee, within = text(lease, "guarantee"), mapping(status, "lost").get("worst_takeover_s")
+    confirm = f"enforcer fence confirm {quote(node)} --boot-id {quote(boot_id)}"
+    taint = f"kubectl taint node {quote(node)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+    stranded = "It is stranded until the node boots again, or you"
+    outcomes = {
+        Takeover.EXTERNAL: ("unknown", "The external lease store decides when it is free.", ""),
+        Takeover.SELF_FENCING: (
+            "by-time",
+            f"It is free within {within} s, because its holder fences itself ({guarantee}).",
+            "",
+        ),
+        Takeover.RESERVATION: (
+            "preempted",
+            "A node that has the LUN in [lost] reservation shuts the holder out, and takes it.",
+            "",
+        ),
+        Takeover.AGENT_ON_DEMAND: (
             "fenced",
             "A request for it switches the node off. If it was off already, check it, and then:",
             confirm,
-        )
-    if text(mapping(status, "cluster"), "view") == "pacemaker":
-        return "fenced", "It is free when Pacemaker has switched the node off. Else, once it is certainly off:", confirm
-    if store == "kubernetes" and node not in fencing.nodes:
-        return (
-            "stranded",
-            "It is stranded until the node boots again, or you have seen that it is off and run:",
-            f"kubectl taint node {quote(node)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
-        )
-    if node in fencing.nodes:
-        return (
-            "stranded",
-            "It is stranded until the node boots again, or you run:",
-            f"enforcer fence run {quote(node)}",
-        )
-    return "stranded", "It is stranded until the node boots again, or you have seen that it is off and run:", confirm
+        ),
+        Takeover.PACEMAKER: (
+            "fenced",
+            "It is free when Pacemaker has switched the node off. Else, once it is certainly off:",
+            confirm,
+        ),
+        Takeover.AGENT_BY_COMMAND: ("stranded", f"{stranded} run:", f"enforcer fence run {quote(node)}"),
+        Takeover.TAINT: ("stranded", f"{stranded} have seen that it is off and run:", taint),
+        Takeover.BY_HAND: ("stranded", f"{stranded} have seen that it is off and run:", confirm),
+    }
+    return outcomes[choose_takeover(guarantee, status, has_agent=node in fencing.nodes, on_demand=fencing.on_demand)]

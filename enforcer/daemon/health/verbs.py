@@ -11,6 +11,7 @@ from functools import partial
 
 from enforcer.daemon.control.server import Answer, Verb
 from enforcer.daemon.health.report import HealthReport
+from enforcer.daemon.reporting.descriptions import describe_lease
 from enforcer.health import peers, standby, stranded
 from enforcer.model.disks.resource import Mode
 from enforcer.model.disks.volumes import WISHES
@@ -147,9 +148,8 @@ def _leases(leases: Iterable[HeldLease]) -> Answer:
     found = sorted(real, key=lambda x: (x.liveness is Liveness.LIVE, x.lease.holder.node, x.lease.resource))
     listed = [
         {
-            "resource": str(held.lease.resource),
+            **describe_lease(held),
             "node": held.lease.holder.node,
-            "liveness": held.liveness.value,
             "use": held.lease.facts.get("target") or held.lease.facts.get("comm", ""),
         }
         for held in found[:_MAX_LEASES]

@@ -23,7 +23,10 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.disks.disk_facts import FIRST_VERSION
 from enforcer.model.disks.pools import is_pool
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.disks.volumes import WISHES, is_change
 from enforcer.model.lease import SELF_FENCING, Holder
+from enforcer.settings import Settings
 from enforcer.stores.interface import HasPaths, LeaseStore, WaitsToJoin
 from enforcer.util.clock import boot_ns
 from enforcer.util.redact import without_login
@@ -129,16 +132,28 @@ def reservations_section(
     )
 
 
-def takeover_section(leases: Leases, promises: Promises, reservations: Reservations) -> Section:
-    """List the leases that lack the guarantee which their next one would have.
+def takeover_section(settings: Settings, leases: Leases, promises: Promises, reservations: Reservations) -> Section:
+    """Describe how this node's leases can be taken over, and list those that lack the guarantee of their next one.
 
-    It also counts those that promise self-fencing.
+    Nodes get the same fence agents, so this node's own table stands for those of the others.
     """
     held = leases.held()
+    disks = (lease for lease, _ in held if lease.mode is Mode.EX and _is_disk(lease.resource))
+    ways = {
+        "guarantees": sorted({str(lease.guarantee) for lease in disks}, key=lambda each: (each == "none", each)),
+        "reserves": reservations.is_enabled,
+        "wants_self_fencing": bool(settings.lost.cut_s or settings.lost.watchdog),
+        "has_agent": reservations.me.node in settings.fencing.nodes,
+        "on_demand": settings.fencing.on_demand,
+    }
     found = sorted(promises.missing_guarantees(held, reservations.would_try).items())
     promising = sum(lease.guarantee in SELF_FENCING and not is_pool(lease.resource.lun) for lease, _ in held)
     lacking = {"no_takeover": [{"resource": str(each), "next": str(then)} for each, then in found]} if found else {}
-    return {**lacking, **({"self_fencing_leases": promising} if promising else {})}
+    return {"takeover": ways, **lacking, **({"self_fencing_leases": promising} if promising else {})}
+
+
+def _is_disk(resource: ResourceId) -> bool:
+    return not (is_pool(resource.lun) or is_change(resource) or resource.lun == WISHES)
 
 
 def counters_section(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:

@@ -180,7 +180,7 @@ def wire(
             partial(sections.leases_section, leases),
             partial(sections.reservations_section, reservations, watch, bystanders),
             comparison.status,
-            partial(sections.takeover_section, leases, promises, reservations),
+            partial(sections.takeover_section, base.settings, leases, promises, reservations),
             session.status,
             lambda: peer_uses.status(leases.held()),
         ),

@@ -1,13 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A node keeps the name, the cluster and the self-fencing that its leases were granted under."""
 
-import io
-
 import pytest
 from lab_site import TTL_S, ask, away, check, edit_settings, end, hold, leases, refusal, restart, works, writable
-from rich.console import Console
 
-from enforcer.cli.views import status_grid
+from enforcer.cli.views import if_lost
 from enforcer.install.leaving import notify_old_cluster
 from enforcer.node.run_files import read_deadline
 from tools.simulation.conditions import Fault
@@ -160,8 +157,9 @@ def test_a_new_lease_promises_only_what_the_settings_still_allow(edit, steps, pr
         assert _promised(one) == ["cut", promised]
         status = ask(one, "status")
         assert status["lost"]["guarantee"] == promised and "no_takeover" not in status and _pending(one)
-        Console(file=(shown := io.StringIO()), width=300).print(*status_grid.render(status))
-        assert ("do not pause this machine: it has 1 older lease" in shown.getvalue()) == (promised == "none")
+        said = "; ".join(if_lost.sentences(status))
+        assert ("do not pause this machine: it has 1 older lease" in said) == (promised == "none")
+        assert ("; others when it has booted again" in said) == (promised == "none") and "fences itself (cut)" in said
         with away(one):
             sleep(TTL_S + 8)
             assert writable(one) == ["sdb"] * (promised == "none"), "the old lease keeps its duty"

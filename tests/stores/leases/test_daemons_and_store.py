@@ -40,7 +40,7 @@ def test_status_blames_an_ended_keeper_and_not_etcd(boot: Callable[..., Node], c
 def test_status_promises_a_takeover_only_with_a_cut(boot, cut: str, promised: bool, capsys) -> None:
     node = boot("node-1", cut=cut)
     assert main(["status", "--socket", str(node.socket)]) == 0
-    assert ("taken over within" in capsys.readouterr().out) == promised
+    assert ("disks become free within" in capsys.readouterr().out) == promised
 
 
 def test_the_survivors_status_names_the_lease_of_a_dead_node(boot: Callable[..., Node], capsys) -> None:

@@ -225,7 +225,7 @@ def reloads(where: Path) -> dict[str, object]:
         )
     systemctl("reload", KEEPER)
     wait_for(lambda: said(where, KEEPER).count("reload: ") == 2)
-    return {"restarts": [show(unit, "NRestarts") for unit in ALL], "status": status()}
+    return {"restarts": [show(unit, "NRestarts") for unit in ALL], "status": status("-v")}
 
 
 def wrong_reloads(where: Path) -> dict[str, object]:

@@ -39,14 +39,16 @@ def test_status_begins_with_its_verdict_and_counts_only_if_asked(daemon: Daemon,
     daemon.replies = {"status": STATUS | {"guarded": {"enforce": 2, "audit": 0}, "findings": []}}
     assert main(["status", "--socket", str(daemon.path)]) == 0
     text = printed(capsys)
-    assert text.startswith("Protected: ") and "2 enforced, 0 only recorded" in text and "permits" not in text
+    assert text.startswith("Protected: ") and "permits" not in text
+    assert main(["status", "-v", "--socket", str(daemon.path)]) == 0
+    assert "2 enforced, 0 only recorded" in printed(capsys)
     assert main(["status", "--counters", "--socket", str(daemon.path)]) == 0
     assert "permits 37" in printed(capsys)
 
 
-def test_scripts_that_search_status_for_the_mode_or_the_devices_find_what_they_found(daemon: Daemon, capsys) -> None:
+def test_a_search_for_mode_enforce_finds_nothing_on_a_node_that_only_records(daemon: Daemon, capsys) -> None:
     daemon.replies = {"status": STATUS | {"mode": "audit", "devices": 5, "guarded": {"enforce": 0, "audit": 2}}}
-    assert main(["status", "--socket", str(daemon.path)]) == 0
+    assert main(["status", "-v", "--socket", str(daemon.path)]) == 0
     text = capsys.readouterr().out
     assert "mode enforce" not in text and ["devices", "5"] in map(str.split, text.splitlines())
 

@@ -14,9 +14,13 @@ from hypothesis import HealthCheck, given, settings
 from enforcer.audit.read.view import AuditRecord
 from enforcer.cli.viewer.columns import default_columns
 from enforcer.cli.viewer.table import AuditTable
-from enforcer.cli.views import record_text, render, status_grid, who_tables
+from enforcer.cli.views import record_text, render, status_screen, who_tables
 from enforcer.frontend.output import Output
 from enforcer.util.escape import to_json
+
+
+def status_lines(status, who=WHO, verbose=False):
+    return status_screen.render(status, who, verbose=verbose, counters=False)
 
 
 def table(rows: list[AuditRecord], width: int) -> object:
@@ -38,15 +42,15 @@ def test_the_audit_table_fits_the_terminal(width: int) -> None:
 
 def test_the_cluster_manager_has_a_line_where_there_is_one() -> None:
     line = "pacemaker: quorate (3 of 3 votes)"
-    assert line in drawn(*status_grid.render(STATUS)) and line in drawn(*who_tables.render(WHO))
+    assert line in drawn(*status_lines(STATUS)) and line in drawn(*who_tables.render(WHO))
     none = {"cluster": {"view": "none", "quorum": "none", "detail": line}}
-    assert line not in drawn(*status_grid.render(STATUS | none), *who_tables.render(WHO | none))
+    assert line not in drawn(*status_lines(STATUS | none), *who_tables.render(WHO | none))
 
 
 def test_names_that_no_disk_has_are_shown_where_there_are_any() -> None:
     line = "disks named in the settings: db (/etc/enforcer/enforcer.toml:12)"
-    assert line in drawn(*status_grid.render(STATUS | {"names_without_disk": ["db (/etc/enforcer/enforcer.toml:12)"]}))
-    assert "not here" not in drawn(*status_grid.render(STATUS | {"names_without_disk": []}))
+    assert line in drawn(*status_lines(STATUS | {"names_without_disk": ["db (/etc/enforcer/enforcer.toml:12)"]}))
+    assert "not here" not in drawn(*status_lines(STATUS | {"names_without_disk": []}))
 
 
 def test_colour_is_for_terminals_and_not_where_it_is_unwanted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +96,7 @@ def test_no_renderer_lets_a_hostile_name_through(name: str) -> None:
         table(rows, 100),
         *(thing for row in rows for thing in render.explanation(record_text.explain(row), row.effect)),
         *who_tables.render(who),
-        *status_grid.render(status),
+        *status_lines(status, who, verbose=True),
         render.plain_table(("a",), [(name,)], {}),
     ]
     text = drawn(*things, width=100)

@@ -143,7 +143,8 @@ def test_a_cluster_with_an_older_node_is_unknown_whatever_that_sees(daemon):
 
 
 def held(lun, node, liveness):
-    lease = Lease(ResourceId(lun), Mode.EX, Holder(node, "b" * 36, "s"), 1, "", facts={"target": "/srv"})
+    token = int(lun.removeprefix("wwn-"), 16) + 1  # leases of one token and mount point are one use
+    lease = Lease(ResourceId(lun), Mode.EX, Holder(node, "b" * 36, "s"), token, "", facts={"target": "/srv"})
     return HeldLease(lease, liveness)
 
 
@@ -178,10 +179,18 @@ def test_the_screen_with_a_dead_holder_leads_to_one_whole_command(daemon, monkey
     leases = [*(held(f"wwn-{n}", "one", Liveness.LIVE) for n in range(30)), held("wwn-a", "two", liveness)]
     lines = screen(daemon, cluster(ONE_SILENT, *leases, store=store))
     assert "stranded" in lines[0] and lines[4].startswith("two was last heard at 2026-0")
-    assert lines[7].split() == ["wwn-a", "two", "stranded", "/srv"] and "and 11 more, which enforcer who lists" in lines
+    assert lines[7].split() == ["wwn-a", "two", "stranded", "?", "/srv"]
+    assert "and 11 more, which enforcer who lists" in lines
     first = next(at for at, line in enumerate(lines) if line.startswith("!"))
     assert lines[first + 1 : first + 3] == ["  remedy: make sure that two is off, and only then:", f"  {command}"]
     assert "retire" not in "".join(lines)
+
+
+def test_the_holders_of_a_released_daemon_are_shown_with_their_uses(daemon):
+    leases = [{"resource": f"wwn-{x}", "node": "one", "liveness": "live", "use": "qemu"} for x in "ab"]
+    lines = screen(daemon, cluster(ONE_SILENT) | {"leases": leases, "more_leases": 7})
+    assert [line.split() for line in lines[7:9]] == [[f"wwn-{x}", "one", "held", "?", "qemu"] for x in "ab"]
+    assert lines[9] == "7 further leases are not counted here"
 
 
 def test_a_lease_that_time_has_freed_is_not_called_silent_and_its_holder_is_retired_after_a_confirmation(daemon):

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The screen of ``enforcer status`` on the stores and with the faults that the simulation lacks."""
+
+import pytest
+from cli_samples import STATUS, WHO, printed
+
+from enforcer.cli.main import main
+from enforcer.cli.views import if_lost
+from enforcer.model.findings import finding
+
+PAUSES = {"guarantee": "none", "reason": "this machine may be paused", "worst_takeover_s": 35.6}
+
+
+def status(store, view="none", **more):
+    return STATUS | {"store": {"kind": store, "reachable": True}, "cluster": {"view": view}, "lost": PAUSES, **more}
+
+
+@pytest.fixture
+def screen(daemon, capsys):
+    def of(answer, who=WHO):
+        daemon.replies = {"status": answer, "who": who}
+        assert main(["status", "--socket", str(daemon.path)]) == 0
+        return printed(capsys)
+
+    return of
+
+
+@pytest.mark.parametrize(
+    ("store", "view", "said"),
+    [
+        ("sqlite", "pacemaker", "when Pacemaker has fenced it"),
+        ("sanlock", "pacemaker", "when Pacemaker has switched it off, or else when you confirm"),
+        ("sanlock", "none", "when it has booted again, or when you confirm"),
+        ("kubernetes", "none", "the taint out-of-service"),
+        ("external", "none", "when the external lease store says so"),
+    ],
+)
+def test_each_store_has_its_way_to_free_a_dead_nodes_disks(store, view, said):
+    (sentence,) = if_lost.sentences(status(store, view))
+    assert said in sentence
+
+
+def test_a_node_whose_leases_no_other_knows_promises_no_takeover():
+    assert not if_lost.sentences(status("sqlite"))
+
+
+@pytest.mark.parametrize("wanted", [False, True])
+def test_the_reason_against_self_fencing_is_given_only_where_the_settings_ask_for_it(wanted):
+    said = " ".join(if_lost.sentences(status("etcd", takeover={"wants_self_fencing": wanted})))
+    assert ("may be paused" in said) == wanted and "35.6" not in said
+
+
+def test_the_verdict_is_shown_although_the_holders_cannot_be_read(screen):
+    shown = screen(status("etcd", findings=[]), {"ok": False, "error": "it is busy"})
+    assert "enforcing" in shown and "Who holds what is not known" in shown and "No disk" not in shown
+
+
+def test_on_kubernetes_only_the_neighbours_are_read_and_a_finding_tells_that_one_is_silent(screen, daemon):
+    who = WHO | {"nodes": [{"node": name, "live": True} for name in ("node-1", "node-2", "node-3")]}
+    shown = screen(status("kubernetes", findings=[finding("peer-silent", "node-1").as_json()]), who)
+    assert "live: node-2 (this node), node-3" in shown and "silent: node-1" in shown
+    assert daemon.requests[-1] == {"schema": 1, "verb": "who", "nearby": True}
+
+
+def test_a_detail_is_shown_without_being_asked_for_when_it_reports_a_fault(screen):
+    well = status("etcd", kernel={"programs": 12, "misses": 0, "drops": 0}, keeper={"alive": True})
+    assert "programs" not in screen(well) and "keeper" not in screen(well)
+    assert "3 drops" in screen(well | {"kernel": {"programs": 12, "misses": 0, "drops": 3}})
+    assert "NOT ALIVE: it was killed" in screen(well | {"keeper": {"alive": False, "detail": "it was killed"}})
