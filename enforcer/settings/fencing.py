@@ -138,10 +138,14 @@ def _read_node(section: TomlTable, name: str, private: bool) -> FenceAgent:
 
 def _split_names(table: object, parts: tuple[str, ...]) -> list[tuple[str, ...]]:
     """List the paths of the nodes' tables below this one. They come from a name with dots and without quotes."""
+    if not isinstance(table, dict) or len(parts) >= MAX_KEY_PARTS:
+        return []
     found: list[tuple[str, ...]] = []
-    for key, value in table.items() if isinstance(table, dict) and len(parts) < MAX_KEY_PARTS else ():
+    for key, value in table.items():
         if isinstance(value, dict) and key not in KEYS:
-            found += [(*parts, key)] * any(each in KEYS for each in value) + _split_names(value, (*parts, key))
+            # Below a node, a table without an agent is rather a misspelt "options", which may hold a timeout.
+            is_node = "agent" in value or ("agent" not in table and any(each in KEYS for each in value))
+            found += [(*parts, key)] * is_node + _split_names(value, (*parts, key))
     return found
 
 

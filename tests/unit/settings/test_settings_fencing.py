@@ -39,6 +39,7 @@ def test_each_table_is_a_node_with_its_agent() -> None:
         ("[fencing.n.example.com.options]\nip = '192.0.2.1'", 1, "the dots split", '"n.example.com"'),
         ("[fencing.n]\n", 1, '"n" has no agent', "agent ="),
         ("[fencing.n.option]\nip = '192.0.2.1'", 1, 'unknown key "option"', '"options"'),
+        ("[fencing.n]\nagent = 'fence_ipmilan'\noption.timeout = '5'", 3, 'unknown key "option"', '"options"'),
         ("[fencing.'a/b']\nagent = 'fence_ipmilan'", 1, "not the name of a node", "letters"),
         ("[fencing.n]\nagent = 'ipmilan'", 2, "is not an agent", "/usr/sbin"),
         ("[fencing.n]\nagent = '/a/../b'", 2, "is not an agent", "whole path"),
