@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 # docs/findings.md explains the codes. A part after "or" is for nodes before 0.4.0, which report no findings.
+# The runbooks have the path of the packages. After pip, replace /usr by the virtual environment.
 # "runbook" is a path of the packages. The chart has /opt/mount-enforcer-chart/current in the place of /usr.
 groups:
   - name: mount-enforcer

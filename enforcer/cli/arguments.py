@@ -137,7 +137,7 @@ def _metrics(parser: Parser) -> None:
 
 def _events(parser: Parser) -> None:
     parser.add_argument("--now", action="store_true", help="print the current state and exit")
-    parser.add_argument("--json", action="store_true", help="print one JSON object per line; see docs/events.md")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line; see enforcer(8)")
 
 
 def _explain(parser: Parser) -> None:

@@ -23,11 +23,12 @@ from enforcer.model.node_state import GateState, GuardLevel, LunGuard, NodeState
 from enforcer.model.obstacles import Obstacle
 from enforcer.model.store_moves import remedy_to_follow
 from enforcer.model.versions import UPGRADE_FIRST
+from enforcer.util.manual import manual_page
 
 _NOT_ENFORCED = (GuardLevel.OFF, GuardLevel.AUDIT)
 # And the guards that the LUN itself may have.
 _UNLISTED = {GuardLevel.MIXED: (GuardLevel.ENFORCE,), GuardLevel.PARTS: _NOT_ENFORCED}
-_DAMAGED = 'see "A record that cannot be read" in docs/when-parts-fail.md'
+_DAMAGED = f"see {manual_page('when-parts-fail', 'A record that cannot be read')}"
 _SHUTDOWN_S = 15 * 60  # a reboot of a large server may take that long
 _NO_GATE = LunGuard(GuardLevel.OFF)
 

@@ -34,6 +34,7 @@ from enforcer.stores.refusals import fence_command
 from enforcer.stores.sanlock import records
 from enforcer.stores.sanlock.area import RecordArea
 from enforcer.util.errors import EnforcerError
+from enforcer.util.manual import manual_page
 
 _TIMEOUT_S = 10.0
 _FORCE = f"or, if no moved node can use these disks, write the new [store], and run {CONFIRM} --force"
@@ -171,7 +172,7 @@ def _refuse_if_held(found: _OldStoreUses) -> None:
     if found.held:
         message = f"{format_names(found.held)} in the old store, and the new one would grant that a second time"
         commands = "; ".join(dict.fromkeys(map(fence_command, found.silent)))
-        raise EnforcerError(message, hint=commands or f"drain all nodes first (docs/runbook.md); {_FORCE}")
+        raise EnforcerError(message, hint=commands or f"drain all nodes first ({manual_page('runbook')}); {_FORCE}")
     for node in found.unreadable:
         hint = f"restart enforcerd on {node}; if that node is off: enforcer node retire {quote(node)}; {_FORCE}"
         raise EnforcerError(f"the record of {node} in the old store cannot be read, so it may use any disk", hint=hint)

@@ -36,6 +36,7 @@ from enforcer.settings import terms
 from enforcer.storage import lease_disk_rule
 from enforcer.util.errors import EnforcerError
 from enforcer.util.escape import for_terminal
+from enforcer.util.manual import manual_page
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
@@ -60,7 +61,7 @@ def configure() -> None:
         if Path(f"{page}.gz").exists():
             Path(page).unlink(missing_ok=True)  # "make install" has left it, and man(1) would show it
     if ("wrote", layout.SETTINGS) in root.done:
-        _report("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
+        _report(f"nothing is enforced yet; go on with {manual_page('getting-started')}")
     restarted = restart_all() if has_systemd() else True
     if not restarted:
         _remember_boot()

@@ -8,7 +8,9 @@ import shlex
 import subprocess
 from pathlib import Path
 
-NOT_REQUIRES = "require enforcer-prepare@ instead (docs/installing.md), and run systemctl daemon-reload"
+from enforcer.util.manual import manual_page
+
+NOT_REQUIRES = f"require enforcer-prepare@ instead ({manual_page('installing')}), and run systemctl daemon-reload"
 RESTART = "for unit in enforcer-revoker enforcer-keeper enforcerd; do systemctl try-restart $unit; done"
 
 

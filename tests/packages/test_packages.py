@@ -12,6 +12,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from lab_manual import leads_somewhere, named_in_messages
 
 from tools.lab import debian
 from tools.lab.machines.images import CHECKOUT
@@ -62,6 +63,14 @@ def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources
     run(root / "usr/sbin/enforcer", "config", "check", root / "etc/enforcer/enforcer.toml")
     run(root / "usr/sbin/fence_enforcer", "-o", "metadata")
     run(venv / "bin/python", "-I", "-c", "import tomlkit")
+    manual = venv / "share/doc/mount-enforcer/docs"
+    refused = subprocess.run([venv / "bin/enforcer", "setup", "--exempt", "sdb"], capture_output=True, text=True)
+    assert f"{manual}/disks.md" in refused.stderr
+    program = f"from enforcer.util.manual import *\nfor each in {named_in_messages()}: print(manual_page(*each))"
+    named = run(venv / "bin/python", "-I", "-c", program).splitlines()
+    assert named and [words for words in named if not leads_somewhere(words, manual)] == []
+    for name in ("monitoring/alerts.yml", "monitoring/output.schema.json", "../policy/schema.json"):
+        assert (manual / name).is_file()
 
 
 def test_the_settings_are_edited_as_well_with_the_oldest_tomlkit_that_the_packages_take(tmp_path: Path) -> None:

@@ -3,17 +3,22 @@
 
 from __future__ import annotations
 
-import itertools
+import ast
 import os
 import re
+import runpy
+import shutil
 import subprocess
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
 import pytest
 import yaml
+from lab_manual import leads_somewhere, named_in_messages
 
 from enforcer.model.findings import CODES
+from enforcer.util import manual
+from enforcer.util.manual import manual_page
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted(
@@ -23,6 +28,7 @@ DOCUMENTS = sorted(
     if not path.name.startswith(".")
 )
 PAGES = [path for path in DOCUMENTS if ROOT / "docs" in path.parents]
+PAGE_NAME = re.compile(r"[a-z]\.md(?![\w.])|/usr/share/doc")
 
 
 def anchors(text: str) -> set[str]:
@@ -81,17 +87,42 @@ def test_every_page_that_a_message_a_unit_or_a_policy_file_names_exists() -> Non
     assert named and {(path, page) for path, page in named if not (ROOT / page).exists()} == set()
 
 
-def test_nothing_in_the_wheel_counts_on_the_documents_that_pip_does_not_install() -> None:
-    """Only the scripts of the packages run install/package.py."""
-    lines = [
-        f"{path.relative_to(ROOT)}: {line}"
-        for folder in ("enforcer", "policy", "tools/shipped", "docs/man")
-        for path in (ROOT / folder).rglob("*")
-        if path.is_file() and "__pycache__" not in path.parts and path != ROOT / "enforcer/install/package.py"
-        for before, line in itertools.pairwise(["", *path.read_text(errors="replace").splitlines()])
-        if "/usr/share/doc" in line and "package" not in before
-    ]
-    assert lines == []
+def test_each_page_and_heading_that_a_message_names_exists() -> None:
+    named = [manual_page(*arguments) for arguments in named_in_messages()]
+    assert named and [words for words in named if not leads_somewhere(words, ROOT / "docs")] == []
+
+
+def test_messages_name_a_page_only_by_its_installed_path() -> None:
+    found = []
+    for file in set((ROOT / "enforcer").rglob("*.py")) - {Path(manual.__file__)}:
+        if PAGE_NAME.search(text := file.read_text()):
+            nodes = list(ast.walk(ast.parse(text)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            strings = (str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)
+            found += [f"{file.name}: {each}" for each in strings if PAGE_NAME.search(each)]
+    assert found == []
+
+
+@pytest.mark.parametrize(
+    ("modules", "prefix"),
+    [
+        ("usr/lib/python3/dist-packages", "usr"),
+        ("usr/lib/mount-enforcer/lib/python3/site-packages", "usr"),
+        ("opt/mount-enforcer-chart/0.7.0-1/lib/python3/dist-packages", "opt/mount-enforcer-chart/0.7.0-1"),
+        ("usr/lib/python3/dist-packages", ""),
+    ],
+    ids=["deb", "rpm", "chart", "documents left out"],
+)
+def test_a_hint_names_the_manual_of_its_own_installation(modules: str, prefix: str, tmp_path: Path) -> None:
+    copy = tmp_path / modules / "enforcer/util/manual.py"
+    copy.parent.mkdir(parents=True)
+    shutil.copy(manual.__file__, copy)
+    page = tmp_path / prefix / "share/doc/mount-enforcer/docs/findings.md"
+    if prefix:
+        page.parent.mkdir(parents=True)
+        page.touch()
+    named = runpy.run_path(str(copy))["manual_page"]("findings")
+    assert named == (str(page) if prefix else "docs/findings.md of the sources")
 
 
 def test_each_alert_links_to_its_entry() -> None:

@@ -22,6 +22,6 @@ refuse_too_old() { # the root directory
     done
     [ -n "${installed:-}" ] || return 0
     echo "mount-enforcer: this version cannot replace $installed while its gate is loaded" >&2
-    echo "  hint: upgrade all nodes to 0.6.0 first (docs/upgrading.md)" >&2
+    echo "  hint: upgrade all nodes to 0.6.0 first (docs/upgrading.md of the new sources)" >&2
     exit 1
 }

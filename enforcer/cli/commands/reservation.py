@@ -18,14 +18,15 @@ from enforcer.model.disks.resource import Device
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mappings, text
+from enforcer.util.manual import manual_page
 
 TEST_TIMEOUT_S = 300.0  # an abort alone may take 40 s
 _VOLATILE = """\
 With reservation_volatile you accept a risk on all reserved LUNs. If the array restarts,
 a node that was evicted and still runs can write beside its successor. enforcerd then raises an alarm."""
-_REFUSAL_NOT_SHOWN = """\
+_REFUSAL_NOT_SHOWN = f"""\
 The test has not shown that the storage refuses a write. If it does not, two nodes can write after a takeover.
-Before you rely on it, try that with a spare LUN: see "Setting up" in reservations.md of the manual."""
+Before you rely on it, try that with a spare LUN: see {manual_page("reservations", "Setting up")}."""
 _EVICTIONS = {"abort": "PREEMPT AND ABORT", "reset": "PREEMPT and a reset of the LUN"}
 _ONLY_ALONE = """\
 This node can evict only a holder that uses the LUN alone. Any other must be fenced.

@@ -19,6 +19,7 @@ from enforcer.install.node import InstallRoot
 from enforcer.linux.switch import start_advice
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
+from enforcer.util.manual import manual_page
 
 _ETCD_OPTIONS = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
 _VENV_HINT = "python3 -m venv /opt/mount-enforcer, and install it there"
@@ -27,7 +28,8 @@ _NEXT_STEPS = f"""Nothing was started. One of these commands protects this node:
   enforcer setup --etcd URL... --cluster NAME
   enforcer setup --pair DISK --host-id 1 --reserve WWN
   enforcer setup --kubernetes
-For another store, write settings and policy (docs/installing.md), and then:
+For another store, write settings and policy
+({manual_page("installing", "Starting")}), and then:
   enforcer doctor --strict
   systemctl enable --now enforcerd
 After an upgrade:
@@ -39,7 +41,8 @@ After an upgrade:
 def run(options: Namespace, output: Output) -> int:
     """Run the kind of set-up that the options choose, and return the exit code. Raises EnforcerError."""
     if options.exempt and not options.etcd and (options.pair is None or options.kubernetes):
-        raise UsageError("--exempt needs --etcd or --pair", hint='or write a rule with mode = "off" (docs/disks.md)')
+        hint = f'or write a rule with mode = "off" ({manual_page("disks", "Disks that all nodes write")})'
+        raise UsageError("--exempt needs --etcd or --pair", hint=hint)
     if options.config and not (options.etcd and options.dry_run):
         raise UsageError("--config needs --etcd with --dry-run", hint="add that, or leave it out")
     if options.hold or options.no_hold:
@@ -89,7 +92,7 @@ def _install_files(options: Namespace, output: Output) -> int:
             f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV_HINT
         )
     if root.at(f"{layout.CHART_HOME}/current").is_symlink():
-        hint = "to use pip instead, first remove it by the chart's value removeFrom (docs/helm.md)"
+        hint = f"to use pip instead, first remove it by the chart's value removeFrom ({manual_page('helm')})"
         raise EnforcerError("the Helm chart has put everything in place", hint=hint)
     if root.live:
         _check_node(prefix)

@@ -38,6 +38,7 @@ from enforcer.settings.sections import CONFIRM
 from enforcer.util.errors import REPORT_IT, EnforcerError, Exit, PermissionRefused, PrerequisiteMissing, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, mappings, text, texts
+from enforcer.util.manual import manual_page
 
 if TYPE_CHECKING:
     from enforcer.stores.etcd.preflight import EtcdClusterNodes
@@ -163,7 +164,7 @@ def _this_node() -> EtcdSetupHost:
     if os.geteuid():
         raise PermissionRefused("only root may set up a node", hint="run it with sudo")
     if not units.has_systemd():
-        hint = "write [store] yourself (docs/etcd.md), and start enforcer-keeper and enforcerd"
+        hint = f"write [store] yourself ({manual_page('etcd')}), and start enforcer-keeper and enforcerd"
         raise PrerequisiteMissing("systemd does not run, so nothing could be started", hint=hint)
     return EtcdSetupHost()
 

@@ -21,6 +21,7 @@ from enforcer.install import safe_boot
 from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import texts
+from enforcer.util.manual import manual_page
 from enforcer.util.plural import counted
 
 _OTHER_OPTIONS = ("root", "prefix", "boot_option", "pair", "kubernetes", "etcd", "audit", "fstab", "dir")
@@ -102,7 +103,10 @@ class _HoldCommand:
 
     def turn_on(self) -> None:
         if not (self._root / SCRIPT).exists():
-            hint = "install the package, or keep the stacks from starting in mdadm.conf and lvm.conf (docs/boot.md)"
+            hint = (
+                "after pip, run enforcer setup first; with the Helm chart, keep the stacks from starting "
+                f"in mdadm.conf and lvm.conf ({manual_page('boot', 'Without the hold')})"
+            )
             raise EnforcerError(f"this installation lacks /{SCRIPT}", hint=hint)
         client, done = ControlClient(self._socket, timeout=safe_boot.TIMEOUT_S), self.result
         done.changed = not switch.is_on(self._root)

@@ -45,6 +45,7 @@ from enforcer.util.errors import (
 )
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping, text
+from enforcer.util.manual import manual_page
 from enforcer.util.redact import LEFT_OUT
 
 JOIN_TIMEOUT_S = 180.0
@@ -61,7 +62,7 @@ _EXEMPTIONS = "60-exempt.toml"
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 _OWN_RULE_REMEDY = (
-    "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
+    f"give it a rule of its own first ({manual_page('policy')}): in mode off if only this node has it, "
     "otherwise with x-enforcer in fstab"
 )
 

@@ -27,6 +27,7 @@ from enforcer.settings import Settings, ViewKind
 from enforcer.util.errors import EnforcerError, UsageError
 from enforcer.util.escape import for_terminal
 from enforcer.util.json_fields import mapping
+from enforcer.util.manual import manual_page
 
 _ANSIBLE_HEADER = "# The Ansible role mount_enforcer has written this file."
 _UNPROTECTED = "nothing was changed, and this node is unprotected"
@@ -122,7 +123,7 @@ def _check_options(options: Namespace, policy: Policy, exempt: Sequence[written_
         hint = 'leave out --audit; or, to end the protection, set mode = "audit" in its [defaults]'
         raise UsageError("this node has a policy that enforces", hint=hint)
     for each in (each for each in exempt if not policy_file.is_exempt(policy, each.device)):
-        hint = f'give {" ".join(each.masks)} a rule with mode = "off" before the others (docs/disks.md)'
+        hint = f'give {" ".join(each.masks)} a rule with mode = "off" before the others ({manual_page("disks")})'
         raise UsageError(f"this node has a policy that guards {each.device.name}", hint=hint)
 
 

@@ -15,9 +15,13 @@ from enforcer.cluster.pacemaker.pacemaker_resources import ClusterContext, Resou
 from enforcer.cluster.pacemaker.pacemaker_state import STARTING_ROLES
 from enforcer.cluster.view import Opinion, OpinionKind, UseQuery
 from enforcer.model.disks.resource import ResourceSet
+from enforcer.util.manual import manual_page
 
 _STARTS = ("start", "promote")  # a guest that migrates has its disks on both nodes
-_MANUAL_STEPS = "make the resource unmanaged, and run enforcer off on this node alone (docs/pacemaker.md, Repair)"
+_MANUAL_STEPS = (
+    "make the resource unmanaged, and run enforcer off on this node alone "
+    f"({manual_page('pacemaker', 'Repair and other work by hand')})"
+)
 
 
 def exclusive_start(context: ClusterContext, use: UseQuery) -> str:

@@ -16,6 +16,7 @@ from enforcer.policy.lun_masks import LunMasks
 from enforcer.stores.sanlock import records
 from enforcer.stores.sanlock.area import DeltaLease, RecordArea
 from enforcer.util.errors import EnforcerError, UsageError
+from enforcer.util.manual import manual_page
 
 FIRST_HOST = 1
 
@@ -69,7 +70,8 @@ def is_blank(area: RecordArea, node: str, host_id: int, *, joined_before: bool) 
         hint = f"run this with --host-id {FIRST_HOST} on the other node first; if you have, this is not the same disk"
         raise EnforcerError(f"{area.device} is still blank", hint=hint)
     elif joined_before:
-        hint = 'if it is the right disk, see docs/sanlock.md, "Damaged records": the other node may still hold leases'
+        page = manual_page("sanlock", "Damaged records")
+        hint = f"if it is the right disk, see {page}: the other node may still hold leases"
         raise EnforcerError(f"{area.device} is blank, but this node was set up with it before", hint=hint)
     return not ours
 

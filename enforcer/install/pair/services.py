@@ -17,6 +17,7 @@ from enforcer.linux.distribution import read_text_or_empty
 from enforcer.linux.processes import run
 from enforcer.util import pasted as util_pasted
 from enforcer.util.errors import EnforcerError, PrerequisiteMissing
+from enforcer.util.manual import manual_page
 
 Command = tuple[str, ...]
 Runner = Callable[[Sequence[str]], tuple[int, str]]  # exit code and output
@@ -88,7 +89,8 @@ class PairServices:
         code, output = self._runner(("systemctl", "show", "--value", "-p", "LoadState", *names))
         if code:
             reason = output.partition("\n")[0]
-            raise PrerequisiteMissing(f"systemd does not answer: {reason}", hint="docs/sanlock.md has the single steps")
+            hint = f"for the single steps, see {manual_page('sanlock', 'Setting it up')}"
+            raise PrerequisiteMissing(f"systemd does not answer: {reason}", hint=hint)
         for name, state in zip(names, output.split(), strict=False):
             if state != "loaded":
                 install = "enforcer setup" if name in OURS else "install the package sanlock, which has wdmd too"

@@ -47,6 +47,7 @@ from typing import Final
 
 from enforcer.stores.sanlock import sectors
 from enforcer.util.errors import BadConfiguration, StoreUnavailable
+from enforcer.util.manual import manual_page
 
 MIB: Final = 1 << 20
 LOCK_AT, HEAD_AT, BODIES_AT = MIB, 2 * MIB, 3 * MIB
@@ -333,7 +334,7 @@ class RecordArea:
         return next(iter(good.values())), len(good) >= len(COPIES)
 
     def _damage_error(self, problem: str) -> StoreUnavailable:
-        hint = f'see docs/sanlock.md, "Damaged records", about {self.device}'
+        hint = f"see {manual_page('sanlock', 'Damaged records')}, about {self.device}"
         return self._error(f"is damaged: {problem} can be read", hint)
 
     def _error(self, problem: str, hint: str, kind: type[StoreUnavailable] = StoreUnavailable) -> StoreUnavailable:

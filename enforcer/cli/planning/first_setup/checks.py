@@ -22,6 +22,7 @@ from enforcer.linux.distribution import read_text_or_empty
 from enforcer.model.disks.resource import LOCAL_TRANSPORTS, Device
 from enforcer.policy.lun_masks import LunMasks
 from enforcer.policy.rules import MultiAttached, Policy
+from enforcer.util.manual import manual_page
 
 if TYPE_CHECKING:
     from enforcer.settings import Settings
@@ -82,7 +83,7 @@ def _check_written_by_all(policy: Policy, config: Settings, disk: MultiWriterDis
         )
     elif not has_rule(policy, device):
         remedy = f"if they do, add --exempt {quote(device.path)}; if not, give it a rule in mode enforce"
-        yield SetupBlocker(disk.sentence, f"{remedy} (docs/policy.md)")
+        yield SetupBlocker(disk.sentence, f"{remedy} ({manual_page('policy')})")
 
 
 def _check_proxmox(node: NodeSnapshot) -> Iterator[SetupBlocker]:
@@ -90,7 +91,7 @@ def _check_proxmox(node: NodeSnapshot) -> Iterator[SetupBlocker]:
         message = (
             "the HA of Proxmox VE has guests, and could not start those of a dead host: its fencing frees no lease"
         )
-        yield SetupBlocker(message, 'set up a takeover first (docs/takeover.md, "With Proxmox VE")')
+        yield SetupBlocker(message, f"set up a takeover first ({manual_page('takeover', 'With Proxmox VE')})")
 
 
 def _is_left_to_default(policy: Policy, node: NodeSnapshot, device: Device) -> bool:

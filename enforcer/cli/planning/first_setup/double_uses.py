@@ -15,6 +15,7 @@ from enforcer.model.disks.resource import Device, DevNum, Mode
 from enforcer.model.disks.volumes import volume_name
 from enforcer.policy.rules import Policy
 from enforcer.util.errors import EnforcerError
+from enforcer.util.manual import manual_page
 
 if TYPE_CHECKING:
     from enforcer.storage.usage.scan import Usage
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 _CLUSTER_TYPES = frozenset({"gfs2", "ocfs2"})
 _MD_IDLE_STATES = ("clean", "read-auto", "readonly", "inactive")  # its stop writes no superblock (__md_stop_writes)
 _MANUAL_REMEDY = (
-    "end one of the two uses (docs/runbook.md, An outdated stack); if all nodes write it by design, add --exempt"
+    f"end one of the two uses ({manual_page('runbook', 'An outdated stack')}); "
+    "if all nodes write it by design, add --exempt"
 )
 
 

@@ -13,6 +13,7 @@ from enforcer.cli.planning.sharing import LunSharing
 from enforcer.cli.planning.this_node import NodeSnapshot
 from enforcer.policy.rules import Policy
 from enforcer.util.errors import EnforcerError
+from enforcer.util.manual import manual_page
 
 if TYPE_CHECKING:
     from enforcer.settings import Settings
@@ -103,5 +104,5 @@ def _full_node_blockers(
         if why := devices.why_may_run(member.name) if state.stonith else "stonith-enabled is off":
             remedy = "let Pacemaker switch it off, and name an agent of your own in power_agents of [cluster]"
             message = f"Pacemaker's fencing would free no lease of {member.name}: {why}"
-            yield SetupBlocker(message, f"{remedy}; or set up another takeover (docs/takeover.md)")
+            yield SetupBlocker(message, f"{remedy}; or set up another takeover ({manual_page('takeover')})")
             return
