@@ -214,7 +214,7 @@ class PathSettings:
     bpffs: str = _setting("/sys/fs/bpf/enforcer", "Pins of programs, links and maps", kind="path")
     policy_dirs: tuple[str, ...] = _setting(
         ("/usr/lib/enforcer/policy.d", "/etc/enforcer/policy.d"),
-        "Directories of policy files; a later one masks files of the same name",
+        "Directories of policy files; a later one hides files of the same name",
         kind="paths",
     )
 

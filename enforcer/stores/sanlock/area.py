@@ -202,7 +202,7 @@ class RecordArea:
                 self._put(fd, geometry.header_at(lease.host_id, copy), _with_digest(_SLOT.pack(*slot, _digest(body))))
             self._require_lease(fd, lease)
             if max(self._headers(fd)[1].values()) != sequence:
-                raise self._error("was written by another host at the same time", "restart sanlock on every node")
+                raise self._error("was written by another node at the same time", "restart sanlock on every node")
 
     def format(self, body: bytes, first_token: int, hosts: int = HOSTS, body_bytes: int = BODY_BYTES) -> None:
         """Write the head and an empty slot for every host id.

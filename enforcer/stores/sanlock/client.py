@@ -52,7 +52,7 @@ _MEANINGS = {  # src/sanlock_rv.h
     -226: "the disk holds another lock space",
     -227: "the disk holds another lease",
     -229: "a record on the disk is damaged",
-    -262: "another host uses this host id",
+    -262: "another node uses this host id",
     -errno.ENODEV: "sanlock cannot open the disk",
 }
 # SANLK_ACQUIRE_IDLIVE, _OWNED, _OTHER, _OWNED_RETRY: somebody else holds it, or was faster

@@ -82,7 +82,7 @@ class RecordLock:
         self._disk.contact.record_failure()
         why = describe_result(got)
         if got == -errno.ENOSPC:
-            why = f"this host is not in the lock space ({self._joining.problem or 'sanlock has just dropped it'})"
+            why = f"this node is not in the lock space ({self._joining.problem or 'sanlock has just dropped it'})"
         raise StoreUnavailable(f"sanlock does not give the lease on the records: {why}", hint=STATUS_HINT)
 
 
