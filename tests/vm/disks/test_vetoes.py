@@ -99,7 +99,7 @@ disks = [d for d in disks if "LIO" in open(f"/sys/block/{d}/device/vendor").read
 fds = [os.open(f"/dev/{d}", os.O_RDONLY | os.O_DIRECT) for d in disks]
 def tell(word, *ours):
     for fd in fds:
-        reserve_in = medium.DiskMedium(OpenDisk(fd)).reserve_in
+        reserve_in = medium.DiskMedium(OpenDisk(fd), passed_through=lambda: False).reserve_in
         print(word, *(m.owner for m in reservation.read_marks(reserve_in, lambda: set(ours))))
 tell("free")
 out = os.open(f"/dev/{disks[0]}", os.O_RDWR)  # include/uapi/linux/pr.h: IOC_PR_REGISTER, IOC_PR_RESERVE
