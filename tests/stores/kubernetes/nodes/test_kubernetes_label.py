@@ -124,7 +124,7 @@ def file(kubernetes, tmp_path, monkeypatch):
 def test_detach_takes_it_off(kubernetes, file):
     patient = (
         "from enforcer.stores.kubernetes.connection import api; "
-        "from enforcer.stores.kubernetes.nodes import node_label; api.CALL_S = node_label.WITHIN_S = 60"
+        "from enforcer.stores.kubernetes.nodes import node_label; api.CALL_S = node_label.TIMEOUT_S = 60"
     )
     program = (
         f"import os, sys; os.geteuid = lambda: 0; {patient}; from enforcer.daemon import main; sys.exit(main.main())"
