@@ -23,7 +23,8 @@ from enforcer.model.events import LEASE_GONE
 _EFFECTS = {"permit": Style(color="green"), "REFUSE": Style(color="red", bold=True), "would": Style(color="yellow")}
 _ALARM, _DIM, _BOLD = Style(color="red", bold=True, reverse=True), Style(dim=True), Style(bold=True)
 _MIN_WIDTHS = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
-_HOST_COLUMNS, _DEVICE_COLUMNS = ("node", "holder"), ("lun", "device", "target", "what")
+_HOST_COLUMNS = ("node", "holder")
+_NAME_COLUMNS = (*_HOST_COLUMNS, "lun", "device", "target", "what", "rule", "caller")
 _INDENT = " " * 9  # below the time
 _NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the space of all others
 
@@ -36,6 +37,17 @@ def _short_requests(requests: Sequence[tuple[AuditRecord, str]], width: int, sho
     return [
         _cut_kind(x.kind, shown[rooms[x.kind]][x.device_name], width) if width_of(text) > width else text
         for x, text in requests
+    ]
+
+
+def _short_callers(callers: Sequence[tuple[AuditRecord, str]], width: int, short: ShortNames) -> list[str]:
+    """Cut the end of each caller that is too wide. If that would reach its program, shorten the program alone."""
+    programs = short.within(width, (record.caller.comm for record, _ in callers))
+    return [
+        fitted(text, width, name=False).rstrip()
+        if width_of(text) <= width or width_of(record.caller.comm) + 2 <= width
+        else programs[record.caller.comm]
+        for record, text in callers
     ]
 
 
@@ -52,7 +64,7 @@ class AuditTable:
         self._wanted = [len(name) for name in names]
         self._widths: list[int] = []
         self._day = ""
-        self._short = {x: ShortNames(hosts=x in _HOST_COLUMNS) for x in _HOST_COLUMNS + _DEVICE_COLUMNS if x in names}
+        self._short = {x: ShortNames(hosts=x in _HOST_COLUMNS) for x in _NAME_COLUMNS if x in names}
         self._needed: dict[tuple[int, int], int] = {}  # by column and its share, so that it does not shrink again
         self._note_at = next((at for at, name in enumerate(names) if name not in _NOTE_CELLS), len(names))
 
@@ -90,8 +102,8 @@ class AuditTable:
         at = self._names.index(name)
         width, short = columns.widths[at], self._short[name]
         having = [(record, row) for record, row in zip(records, rows, strict=True) if at < len(row)]
-        if name == "what":
-            texts = _short_requests([(record, row[at]) for record, row in having], width, short)
+        if shorten := {"what": _short_requests, "caller": _short_callers}.get(name):
+            texts = shorten([(record, row[at]) for record, row in having], width, short)
         else:
             shown = short.within(width, (row[at] for _, row in having))
             texts = [shown[row[at]] for _, row in having]
