@@ -67,6 +67,6 @@ def test_it_fits_the_screen_and_filters_and_no_element_or_attribute_comes_from_t
     assert not plain["too_wide"] and not hostile["too_wide"]
     assert (plain["paper"] == "rgb(255, 255, 255)") is not dark
     edges = [edge for label in plain["labels"] for edge in label]
-    assert len(edges) >= 6 and edges == sorted(edges) and edges[-1] <= width
+    assert len(edges) >= 4 and edges == sorted(edges) and edges[-1] <= width
     darker, lighter = sorted(luminance(plain["fills"][mark]) for mark in ("refused", "two-nodes"))
     assert (lighter + 0.05) / (darker + 0.05) > 2.5, "they differ for somebody who sees no hues"

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Collect the mounts, and the commands that changed protection, which a timeline lists."""
+"""Collect the mounts, the fencings, and the commands that changed protection, which a timeline lists."""
 
 from __future__ import annotations
 
 from collections.abc import Container
 from typing import NamedTuple
 
+from enforcer.audit.history.fencings import FENCED, FencingCollector
 from enforcer.audit.history.notes import note_keys
 from enforcer.audit.history.scan import LATEST_S, format_seconds
 from enforcer.audit.read.line import Line
@@ -33,17 +34,20 @@ class LoggedCommand(NamedTuple):
 
 
 class ActivityCollector:
-    """Collects mounts and commands between two times, in seconds since 1970, or 0 for no limit."""
+    """Collects mounts, fencings and commands between two times, in seconds since 1970, or 0 for no limit."""
 
     def __init__(self, since_s: float, until_s: float) -> None:
         self._since, self._until = format_seconds(since_s), format_seconds(until_s or LATEST_S)
         self._mounts: dict[tuple[str, str, tuple[str, ...]], Line] = {}
         self.commands: list[LoggedCommand] = []
+        self.fencings = FencingCollector()
 
     def add(self, lines: list[Line]) -> None:
         for line in lines:
             if not self._since <= line.time <= self._until:
                 continue
+            if line.kind == FENCED:
+                self.fencings.add(line)
             if line.target and line.kind in ("mount", "mounted") and line.effect != "refuse":
                 if resources := line.device.resources if line.device else line.resources:
                     self._mounts[line.node, line.target, resources] = line

@@ -17,6 +17,12 @@ _DIED = "enforcerd ended without a stop record in this period"
 _EARLY = frozenset({"adopt", "conflict", "hold", "mounted", "outdated", "outdated-over", "quorum", "unreserved"})
 
 
+class LostRecords(Gap):
+    """A gap in the log, in which the daemon may have run."""
+
+    __slots__ = ()
+
+
 class GateOutage(Gap):
     """A gap without a gate, in which nothing was refused."""
 

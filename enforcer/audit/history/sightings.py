@@ -13,8 +13,9 @@ from collections import defaultdict
 from typing import NamedTuple
 from urllib.parse import quote
 
+from enforcer.audit.history.fencings import FENCED, fenced_boots
 from enforcer.audit.history.notes import reason_of
-from enforcer.audit.history.outages import OutageTracker
+from enforcer.audit.history.outages import LostRecords, OutageTracker
 from enforcer.audit.history.scan import all_to_seconds, to_seconds
 from enforcer.audit.read import old_records
 from enforcer.audit.read.line import Line, LineHolder
@@ -173,12 +174,13 @@ class LeaseSightings:
             self.conflicts += [TimedNote(at_s, node, each, found[1]) for each in by_lun.values()]
         elif kind == "conflict-over" and (found := conflict_of(line))[0]:
             self.conflict_ends += [TimedNote(at_s, node, each, found[1]) for each in line.resources or found[:1]]
-        elif kind == "fence-confirm":
-            for boot_id in line.boot_ids or old_records.fenced_boots(line.reason):
-                self.fenced.setdefault(boot_id, TimedNote(at_s, node, "", reason_of(line)))
+        elif kind == FENCED:
+            note = TimedNote(at_s, node, "", reason_of(line))
+            for boot_id in fenced_boots(line):
+                self.fenced[boot_id] = min(note, self.fenced.get(boot_id, note))
         elif kind == "gap" and before is not None:
             why = f"{counted(line.lost, 'record was', 'records were')} lost" if line.lost else "a line is damaged"
-            self.gaps.append((node, to_seconds(before.time), at_s, why))
+            self.gaps.append(LostRecords((node, to_seconds(before.time), at_s, why)))
         elif kind == "start" and line.since:  # this daemon has found its conflicts after that
             self.conflict_ends.append(TimedNote(to_seconds(line.since) - 0.001, node, "", ""))
         elif kind == "start" and before and before.kind not in ("adopt", "conflict") and before.time <= line.time:

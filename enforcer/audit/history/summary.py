@@ -8,6 +8,7 @@ from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from itertools import repeat
 
+from enforcer.audit.history.fencings import FENCED, FencingCollector
 from enforcer.audit.history.notes import reason_of
 from enforcer.audit.history.scan import REFUSING_EFFECTS
 from enforcer.audit.read.line import Line
@@ -73,6 +74,7 @@ class SummaryCollector:
         self._last: dict[tuple[str, ...], tuple[str, str, str]] = {}
         self._latencies = defaultdict[str, Counter[int]](Counter)
         self._latest = defaultdict[tuple[str, str], deque[AlarmNote]](lambda: deque(maxlen=_MAX_LATEST_ALARMS))
+        self.fencings = FencingCollector()
 
     def add(self, lines: list[Line]) -> None:
         """Add a batch of records."""
@@ -94,6 +96,8 @@ class SummaryCollector:
             elif line.kind in ALARMS:
                 self._alarms[line.kind] += 1
                 self._latest[line.node, line.kind].append(AlarmNote(line.time, line.node, line.kind, reason_of(line)))
+                if line.kind == FENCED:
+                    self.fencings.add(line)
 
     def result(self) -> LogSummary:
         """Return the summary of all records so far."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
+from typing import NamedTuple
 
 from enforcer.audit.history.holds import (
     Boots,
@@ -20,11 +21,11 @@ from enforcer.audit.history.holds import (
     lease_periods,
     overlaps,
 )
-from enforcer.audit.history.outages import STOPPED, GateOutage, OngoingGateOutage, OutageTracker
+from enforcer.audit.history.outages import STOPPED, Gap, GateOutage, LostRecords, OngoingGateOutage, OutageTracker
 from enforcer.audit.history.scan import format_seconds, to_seconds
 from enforcer.audit.history.sightings import ANY_MODE, LeaseSightings
+from enforcer.audit.history.time_scale import STEPS, TimeScale
 
-STEPS = 200  # a lane has no finer parts
 MAX_LISTED = 100  # leases, and events of each kind, for one LUN: the latest
 
 
@@ -98,19 +99,39 @@ class Timeline:
 #: What a lane is made of. A later one hides an earlier one.
 MARKS = {
     " ": "",
-    "-": "perhaps",
+    "-": "perhaps held",
     "=": "held",
-    "?": "no daemon",
-    "#": "no gate",
+    ".": "no daemon",
+    ":": "held, no daemon",
+    "?": "records lost",
+    "*": "no gate",
+    "/": "quiet time left out",
     "w": "would refuse",
     "x": "refused",
     "T": "takeover",
     "F": "fenced",
     "!": "two nodes",
 }
+_JSON_MARKS = bytes.maketrans(b".:*", b"??#")  # as they were released
+_WITHOUT_DAEMON = bytes(ord(":" if chr(mark) in "=:" else ".") for mark in range(256))  # the lease outlasts it
 _EVENT_MARKS = {"takeover": "T", "fenced": "F", "overlap": "!"}
 _RawEvent = tuple[float, str, str, str, str]  # an Event with its time in seconds, and the resource
-_Refusals = tuple[str, Iterable[float], str, str]  # node, times, resource, mark
+_Refusals = tuple[str, list[float], str, str]  # node, times, resource, mark
+
+
+class _LunHistory(NamedTuple):
+    """What the lanes of a LUN, or of a part of it, show. All of it lies in the timeline's period."""
+
+    held: list[LeasePeriod]
+    refused: list[_Refusals]
+    events: list[_RawEvent]
+
+    def nodes(self) -> set[str]:
+        return {*(x.node for x in self.held), *(x[0] for x in self.refused if x[1]), *(x[2] for x in self.events)}
+
+    def count(self, mark: str) -> int:
+        """Count the refusals of one mark."""
+        return sum(len(times) for _, times, _, own in self.refused if own == mark)
 
 
 def build_timeline(
@@ -121,11 +142,12 @@ def build_timeline(
     *,
     leases: bool = True,
     outages: OutageTracker | None = None,
-) -> Timeline:
-    """Build the timeline of the ``wanted`` LUNs between two times.
+    for_json: bool = False,
+) -> tuple[Timeline, TimeScale]:
+    """Build the timeline of the ``wanted`` LUNs between two times. Return it with the scale of its lanes.
 
     Times are seconds since 1970, or 0 for as far as the logs go. Without ``leases``, leases are listed only for the
-    first LUN.
+    first LUN. The lanes span the events, but ``for_json`` they divide the whole period evenly.
     """
     since_s, until_s = _time_range(sightings, since_s, until_s)
     stopped = [(x.node, to_seconds(x.time), until_s, STOPPED) for x in sightings.latest.values() if x.kind == "stop"]
@@ -135,38 +157,73 @@ def build_timeline(
     )
     found = Timeline(format_seconds(since_s), format_seconds(until_s))
     found.gaps = [*map(_gap, gaps[-MAX_LISTED:])]
-    ahead, keys = dict[tuple[str, str], float](), _keys_by_lun(sightings)
-    refused, double = _refusals_by_lun(sightings), _double_uses(sightings, since_s)
-    boots = boots_by_node(sightings)
-    for lun in filter(wanted, sorted({*keys, *refused, *double})):
-        held, lanes = lease_periods(sightings, keys[lun], boots, ahead), _Lanes(since_s, until_s)
-        happened = (*double[lun], *_events(sightings, held, since_s), *_fenced_users(sightings, double[lun], boots))
-        events = [each for each in happened if since_s <= each[0] <= until_s]
-        held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
-        stopped_by_mark = lanes.draw(held, refused[lun], events, gaps)
-        if held or events or stopped_by_mark.total():
-            latest = sorted(
-                x for kind in _EVENT_MARKS for x in nlargest(MAX_LISTED, (e for e in events if e[1] == kind))
+    ahead = dict[tuple[str, str], float]()
+    histories = dict(_histories(sightings, since_s, until_s, wanted, ahead))
+    if for_json:
+        scale = TimeScale([(since_s, until_s)])
+    else:
+        scale = TimeScale.spanning(_moments(histories.values(), gaps, until_s), since_s, until_s)
+    lanes = _Lanes(scale, gaps, _JSON_MARKS if for_json else None)
+    for lun, history in histories.items():
+        whole = lanes.by_node(history)
+        found.luns.append(
+            LunTimeline(
+                lun,
+                whole,
+                leases=[*map(_lease, history.held[-MAX_LISTED:])] if leases or not found.luns else [],
+                lease_count=len(history.held),
+                events=_listed(history.events),
+                refusals=history.count("x"),
+                overlaps=sum(each[1] == "overlap" for each in history.events),
+                parts=lanes.by_resource(history, whole),
+                would_refuse=history.count("w"),
             )
-            listed_events = [TimelineEvent(format_seconds(x[0]), *x[1:4]) for x in latest]
-            # Once for all parts.
-            listed_events = [
-                x for at, x in enumerate(listed_events) if x.kind != "fenced" or x not in listed_events[:at]
-            ]
-            count = sum(each[1] == "overlap" for each in events)
-            listed = [*map(_lease, held[-MAX_LISTED:])] if leases or not found.luns else []
-            parts = lanes.by_resource(held, refused[lun], events, gaps)
-            refusals = stopped_by_mark["x"]
-            would_refuse = stopped_by_mark["w"]
-            found.luns.append(
-                LunTimeline(lun, lanes.text(), listed, len(held), listed_events, refusals, count, parts, would_refuse)
-            )
+        )
     found.luns.sort(key=lambda each: not each.overlaps)
     shown = {each.lun for each in found.luns}
     found.mount_points = {name: place for name, place in sorted(sightings.mount_points.items()) if _lun(name) in shown}
     found.clocks = [ClockSkew(*pair, round(by_s, 1)) for pair, by_s in sorted(ahead.items())]
     found.without_log = sorted({node for each in found.luns for node in each.lanes} - sightings.latest.keys())
-    return found
+    return found, scale
+
+
+def _histories(
+    sightings: LeaseSightings,
+    since_s: float,
+    until_s: float,
+    wanted: Callable[[str], bool],
+    ahead: dict[tuple[str, str], float],
+) -> Iterator[tuple[str, _LunHistory]]:
+    """Yield each wanted LUN that has something to show in the period. ``ahead`` is as for ``lease_periods``."""
+    keys, boots = _keys_by_lun(sightings), boots_by_node(sightings)
+    refused, double = _refusals_by_lun(sightings, since_s, until_s), _double_uses(sightings, since_s)
+    for lun in filter(wanted, sorted({*keys, *refused, *double})):
+        held = lease_periods(sightings, keys[lun], boots, ahead)
+        happened = (*double[lun], *_events(sightings, held, since_s), *_fenced_users(sightings, double[lun], boots))
+        events = [each for each in happened if since_s <= each[0] <= until_s]
+        held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
+        if held or events or any(times for _, times, _, _ in refused[lun]):
+            yield lun, _LunHistory(held, refused[lun], events)
+
+
+def _moments(histories: Iterable[_LunHistory], gaps: list[Gap], until_s: float) -> Iterator[float]:
+    """Yield each time at which a lane changes."""
+    nodes = set[str]()
+    for history in histories:
+        nodes |= history.nodes()
+        yield from (at_s for hold in history.held for at_s in (hold.begin_s, hold.sure_s, hold.end_s))
+        yield from (at_s for _, times, _, _ in history.refused for at_s in times)
+        yield from (each[0] for each in history.events)
+    for node, from_s, to_s, _ in gaps:
+        if node in nodes:
+            yield from (from_s, to_s) if to_s < until_s else (from_s,)  # one that lasts has no end to show
+
+
+def _listed(events: list[_RawEvent]) -> list[TimelineEvent]:
+    """List the latest events of each kind, and a fencing once for all parts."""
+    latest = sorted(x for kind in _EVENT_MARKS for x in nlargest(MAX_LISTED, (e for e in events if e[1] == kind)))
+    listed = [TimelineEvent(format_seconds(x[0]), *x[1:4]) for x in latest]
+    return [x for at, x in enumerate(listed) if x.kind != "fenced" or x not in listed[:at]]
 
 
 def overlap_counts(
@@ -210,11 +267,11 @@ def _lun(resource: str) -> str:
     return resource.partition("/")[0]
 
 
-def _refusals_by_lun(sightings: LeaseSightings) -> defaultdict[str, list[_Refusals]]:
+def _refusals_by_lun(sightings: LeaseSightings, since_s: float, until_s: float) -> defaultdict[str, list[_Refusals]]:
     found = defaultdict[str, list[_Refusals]](list)
     for mark, stopped in (("w", sightings.would_refuse), ("x", sightings.refusals)):
         for (resource, node), times in stopped.items():
-            found[_lun(resource)].append((node, times, resource, mark))
+            found[_lun(resource)].append((node, [x for x in times if since_s <= x <= until_s], resource, mark))
     return found
 
 
@@ -289,75 +346,56 @@ def _lease(hold: LeasePeriod) -> TimelineLease:
 
 
 class _Lanes:
-    """The lanes of one LUN."""
+    """Draws the lanes of a timeline. ``marks`` is a table that translates ``MARKS``."""
 
-    def __init__(self, since_s: float, until_s: float) -> None:
-        self._since_s, self._until_s = since_s, until_s
-        self._each_s = (STEPS - 0.001) / max(until_s - since_s, 0.001)
-        self._lanes = defaultdict[str, bytearray](lambda: bytearray(b" " * STEPS))
+    def __init__(self, scale: TimeScale, gaps: list[Gap], marks: bytes | None) -> None:
+        self._scale, self._gaps, self._marks = scale, gaps, marks
 
-    def draw(
-        self,
-        held: list[LeasePeriod],
-        refused: list[_Refusals],
-        events: list[_RawEvent],
-        gaps: list[tuple[str, float, float, str]],
-    ) -> Counter[str]:
-        """Draw the lanes in the order of ``MARKS``. Return the refusals in this time, counted by mark."""
-        for hold in held:
+    def by_node(self, history: _LunHistory) -> dict[str, str]:
+        """Draw a lane for each node, in the order of ``MARKS``."""
+        lanes, step = {node: bytearray(b" " * STEPS) for node in sorted(history.nodes())}, self._scale.step
+        for hold in history.held:
             if hold.end_s > hold.sure_s:
-                self._fill(hold.node, hold.sure_s, hold.end_s, b"-")
-        drawn = dict[str, float]()  # by node: thousands of leases may fall into one step
-        for hold in held:
-            if hold.sure_s >= drawn.get(hold.node, 0):
-                self._fill(hold.node, hold.begin_s, hold.sure_s, b"=")
-                drawn[hold.node] = (
-                    self._since_s + ((hold.sure_s - self._since_s) * self._each_s // 1 + 1) / self._each_s
-                )
-        within = [
-            (node, mark, [x for x in times if self._since_s <= x <= self._until_s]) for node, times, _, mark in refused
-        ]
-        nodes = {*self._lanes, *(node for node, _, times in within if times), *(each[2] for each in events)}
-        for gap in gaps:
-            if gap[0] in nodes:
-                self._fill(*gap[:3], b"#" if isinstance(gap, GateOutage) else b"?")
-        counts = Counter[str]()
-        for node, mark, times in within:
-            counts[mark] += len(times)
-            for at in {int((at_s - self._since_s) * self._each_s) for at_s in times}:
-                self._lanes[node][at] = ord(mark)
-        for kind, mark in _EVENT_MARKS.items():
-            for at_s, _, node, _, _ in (each for each in events if each[1] == kind):
-                self._fill(node, at_s, at_s, mark.encode())
-        return counts
+                self._fill(lanes[hold.node], hold.sure_s, hold.end_s, b"-")
+        for hold in history.held:
+            self._fill(lanes[hold.node], hold.begin_s, hold.sure_s, b"=")
+        for gap in self._gaps:
+            if lane := lanes.get(gap[0]):
+                if isinstance(gap, GateOutage | LostRecords):
+                    self._fill(lane, gap[1], gap[2], b"*" if isinstance(gap, GateOutage) else b"?")
+                else:
+                    steps = self._steps(gap[1], gap[2])
+                    lane[steps] = lane[steps].translate(_WITHOUT_DAEMON)
+        for fold in self._scale.folds():
+            for lane in lanes.values():
+                lane[fold.start : fold.stop] = b"/" * len(fold)
+        for node, times, _, refusal in history.refused:
+            for at in set(map(step, times)):
+                lanes[node][at] = ord(refusal)
+        for kind, event in _EVENT_MARKS.items():
+            for at_s, _, node, _, _ in (each for each in history.events if each[1] == kind):
+                lanes[node][step(at_s)] = ord(event)
+        return {node: lane.translate(self._marks).decode() for node, lane in lanes.items()}
 
-    def by_resource(
-        self,
-        held: list[LeasePeriod],
-        refused: list[_Refusals],
-        events: list[_RawEvent],
-        gaps: list[tuple[str, float, float, str]],
-    ) -> dict[str, dict[str, str]]:
-        """Return the lanes of each partition or volume, after ``draw`` has drawn those of the LUN."""
-        parts = defaultdict[str, tuple[list[LeasePeriod], list[_Refusals], list[_RawEvent]]](lambda: ([], [], []))
-        for hold in held:
-            parts[hold.resource][0].append(hold)
-        for refusal in refused:
-            parts[refusal[2]][1].append(refusal)
-        for event in events:
-            parts[event[4]][2].append(event)
+    def by_resource(self, history: _LunHistory, whole: dict[str, str]) -> dict[str, dict[str, str]]:
+        """Draw the lanes of each partition or volume. ``whole`` has those of the LUN."""
+        parts = defaultdict[str, _LunHistory](lambda: _LunHistory([], [], []))
+        for hold in history.held:
+            parts[hold.resource].held.append(hold)
+        for refusal in history.refused:
+            parts[refusal[2]].refused.append(refusal)
+        for event in history.events:
+            parts[event[4]].events.append(event)
         if len(parts) == 1:
-            return dict.fromkeys(parts, self.text())
-        lanes = {name: _Lanes(self._since_s, self._until_s) for name in sorted(parts, key=lambda x: (len(x), x))}
-        for name, own in lanes.items():
-            own.draw(*parts[name], gaps)
-        return {name: text for name, own in lanes.items() if (text := own.text())}
+            return dict.fromkeys(parts, whole)
+        names = sorted(parts, key=lambda x: (len(x), x))
+        return {name: lanes for name in names if (lanes := self.by_node(parts[name]))}
 
-    def _fill(self, node: str, from_s: float, to_s: float, mark: bytes) -> None:
-        if to_s >= self._since_s and from_s <= min(to_s, self._until_s):
-            first = int(max(0, from_s - self._since_s) * self._each_s)
-            end = int((min(to_s, self._until_s) - self._since_s) * self._each_s) + 1
-            self._lanes[node][first:end] = mark * (end - first)
+    def _steps(self, from_s: float, to_s: float) -> slice:
+        scale = self._scale
+        shown = to_s >= scale.since_s and from_s <= to_s and from_s <= scale.until_s
+        return slice(scale.step(from_s), scale.step(to_s) + 1) if shown else slice(0, 0)
 
-    def text(self) -> dict[str, str]:
-        return {node: lane.decode() for node, lane in sorted(self._lanes.items())}
+    def _fill(self, lane: bytearray, from_s: float, to_s: float, mark: bytes) -> None:
+        steps = self._steps(from_s, to_s)
+        lane[steps] = mark * (steps.stop - steps.start)

@@ -24,7 +24,11 @@ def _why(record: AuditRecord, zone: tzinfo | None = None) -> str:
     """Format the reason with its most important part first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
         return f"{record.holder.liveness}: {record_text.held_by(record.holder, record, zone)}"
-    message = record_text.describe_reason(record, zone)
+    return short_boot_ids(record_text.describe_reason(record, zone))
+
+
+def short_boot_ids(message: str) -> str:
+    """Keep only the first eight digits of each boot id."""
     return _BOOT_ID.sub("", message) if "boot " in message else message
 
 

@@ -7,7 +7,7 @@ The page is built as a tree. What comes from a log is only ever the text of an e
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
@@ -20,6 +20,7 @@ _TITLE = "mount-enforcer audit log"
 _SHORT = 14  # characters: a time, a count, most names of nodes
 _OPEN_ROWS = 20  # of the index; the others are folded
 _LETTER_STEPS = 8  # of a lane: the width of one letter on a phone
+_LINES = ".:?*"  # marks of gaps, which are drawn as broken lines, because a bar is a lease
 
 _FILTER_COLUMNS = {"node": "node", "holder": "node", "effect": "effect"}
 
@@ -66,7 +67,7 @@ def _with_text(element: Element, text: str) -> Element:
     return element
 
 
-def render_page(blocks: Iterable[Block]) -> str:
+def render_page(blocks: Sequence[Block]) -> str:
     """Return the whole HTML file."""
     root = Element("html", lang="en")
     head, body = SubElement(root, "head"), SubElement(root, "body")
@@ -95,7 +96,7 @@ def render_page(blocks: Iterable[Block]) -> str:
             case Paragraph(text, tone):
                 _add(body, _TAGS.get(tone, "p"), text, tone)
             case Grid():
-                _grid(table := _add(body, "table", kind="bars" if block.bars else ""), block)
+                _grid(table := _add(body, "table", kind="bars" if block.bars else "prose" * block.prose), block)
                 for line, cells in zip(table[1], () if block.bars else block.rows, strict=False):
                     for column, value in zip(block.header, cells, strict=True):
                         filters.mark(line, column, str(value))
@@ -103,8 +104,9 @@ def render_page(blocks: Iterable[Block]) -> str:
                 _lanes(_add(body, "figure"), block, filters)
             case Legend():
                 legend = _add(body, "p", kind="legend")
-                for mark, meaning in list(MARKS.items())[1:]:
-                    _lane(_add(legend, "span"), mark, "12", ()).tail = meaning
+                drawn = {x for each in blocks if isinstance(each, Lanes) for lane in each.lanes.values() for x in lane}
+                for mark in (each for each in MARKS if each in drawn - {" "}):
+                    _lane(_add(legend, "span"), mark, "18" if mark in _LINES else "12", ()).tail = MARKS[mark]
         body[-1].tail = "\n"
     body[2:2] = list(filters.buttons())
     style.text = Path(__file__).with_name("page.css").read_text() + filters.style()
@@ -181,17 +183,24 @@ def _lane(parent: Element, lane: str, width: str, ticks: Sequence[Tick]) -> Elem
     runs = sorted(re.finditer(r"(\S)\1*", lane), key=lambda run: list(MARKS).index(run[1]))
     for run in runs:
         box = {"x": f"{run.start() / len(lane):.1%}", "y": "14", "width": f"{len(run[0]) / len(lane):.1%}"}
+        if run[1] in _LINES:
+            SubElement(chart, "rect", {"class": "held" if run[1] == ":" else "track", **box}, height="16")
+            ends = {"x1": box["x"], "x2": f"{run.end() / len(lane):.1%}"}
+            SubElement(chart, "line", _kind(run[1]) | ends, y1="22", y2="22")
+            continue
         if run[1] == "!":  # red alone is dim to some readers
             SubElement(chart, "rect", {"class": "frame", **box}, height="16")
         SubElement(chart, "rect", _kind(run[1]) | box, height="16")
+        if run[1] == "/":
+            SubElement(chart, "text", x=f"{(run.start() + run.end()) / 2 / len(lane):.2%}", y="26").text = "//"
     lettered: list[float] = []
     for run in reversed(runs):
         middle = (run.start() + run.end()) / 2
-        if run[1] not in "-=" and all(abs(middle - other) >= _LETTER_STEPS for other in lettered):
+        if run[1] not in "-=.:/" and all(abs(middle - other) >= _LETTER_STEPS for other in lettered):
             lettered.append(middle)
             SubElement(chart, "text", x=f"{middle / len(lane):.2%}", y="9").text = run[1]
     return chart
 
 
 def _kind(mark: str) -> dict[str, str]:
-    return {"class": MARKS[mark].replace(" ", "-")}
+    return {"class": re.sub(",? ", "-", MARKS[mark])}

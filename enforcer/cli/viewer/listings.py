@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The lists below a timeline: mounts, commands, and on a page the records themselves."""
+"""The lists below a timeline: fencings, mounts, commands, and on a page the records themselves."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
 
 from enforcer.audit.history.activity import LoggedCommand, LoggedMount
+from enforcer.audit.history.fencings import FENCED, Fencing
 from enforcer.audit.read.log_reader import Batch
 from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.view import AuditRecord
-from enforcer.cli.viewer.columns import ALARM, COLUMNS
+from enforcer.cli.viewer.columns import ALARM, COLUMNS, short_boot_ids
 from enforcer.cli.viewer.mount_points import MountPointFiller
 from enforcer.cli.viewer.page_model import Block, Grid, Paragraph, format_time
 
@@ -19,13 +20,20 @@ _MAX_PER_KIND = 200  # records of one node
 _MAX_RECORDS = 3000
 
 
+def fencing_blocks(fencings: Sequence[Fencing], limit: int) -> Iterator[Block]:
+    """List the latest fencings."""
+    rows = [(format_time(x.time), x.node, short_boot_ids(x.reason)) for x in fencings[-limit:]]
+    return _list_blocks("Fencings", ("time", "logged by", "what happened"), rows, len(fencings))
+
+
 def activity_blocks(
     mounts: Sequence[LoggedMount], commands: Sequence[LoggedCommand], double: Container[str], limit: int
 ) -> list[Block]:
     """List the latest mounts and commands.
 
-    Mounts of the LUNs in ``double`` are the last to be left out.
+    Mounts of the LUNs in ``double`` are the last to be left out. Fencings have a list of their own.
     """
+    commands = [each for each in commands if each.kind != FENCED]
     worst = sorted(mounts, key=lambda x: any(each.partition("/")[0] in double for each in x.resources))[-limit:]
     unasked = " (found there; mounted earlier without enforcerd)"
     places = [(format_time(x.time), x.node, x.device, x.target + unasked * x.found) for x in sorted(worst)]

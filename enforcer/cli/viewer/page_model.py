@@ -24,6 +24,7 @@ class Paragraph:
     tone: Tone = ""
     row: int | None = None
     warned: bool = False  # it offers ``fence confirm``, and the block before is its warning
+    nodes: Sequence[str] = ()  # those that it names, so that no other is shortened to look like one of them
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +65,12 @@ class Lanes:
     since: str
     until: str
     ticks: Sequence[Tick] = ()
+    folded: bool = False  # time is left out, so the axis cannot be read without its major ticks
 
 
 @dataclass(frozen=True, slots=True)
 class Legend:
-    """The legend for the marks in lanes."""
+    """The legend for the marks that the lanes of a view show."""
 
 
 Block = Paragraph | Grid | IndexTable | Lanes | Legend
@@ -80,6 +82,6 @@ def format_time(time: str, form: str = "%m-%d %H:%M:%S") -> str:
     return at.strftime(form) if at else time
 
 
-def counted(number: int, thing: str) -> str:
-    """Format a count, as in ``1 record`` or ``1,200 records``."""
-    return f"{number:,} {thing}{'' if number == 1 else 's'}"
+def counted(number: int, thing: str, several: str = "") -> str:
+    """Format a count, as in ``1 record`` or ``1,200 records``. ``several`` is an irregular plural."""
+    return f"{number:,} {thing if number == 1 else several or thing + 's'}"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Shorten the names of nodes, devices and LUNs so that no two look alike."""
+"""Shorten the names of nodes, devices, rules and programs so that no two look alike."""
 
 from __future__ import annotations
 
@@ -73,11 +73,10 @@ def _cut(text: str, width: int) -> str:
 
 def _split_host(name: str) -> tuple[str, list[str]]:
     """Return the host, and the parts of its domain from last to first. An IP address has no domain."""
-    before, blank, last = name.rpartition(" ")  # a lane has the name of a volume before that of its node
-    host, *domain = last.split(".")
-    if not host or not domain or domain[-1].isdigit() or ":" in last:
+    host, *domain = name.split(".")
+    if not host or not domain or domain[-1].isdigit() or ":" in name:
         return name, []
-    return before + blank + host, domain[::-1]
+    return host, domain[::-1]
 
 
 def _without_domains(names: Sequence[str], width: int) -> Sequence[str]:

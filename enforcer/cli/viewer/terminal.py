@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 
 from rich.table import Table
 from rich.text import Text
 
-from enforcer.audit.history.timeline import MARKS, STEPS
+from enforcer.audit.history.time_scale import STEPS
+from enforcer.audit.history.timeline import MARKS
 from enforcer.cli.viewer.fit import ColumnWidths, fitted, width_of
 from enforcer.cli.viewer.page_model import Block, Grid, Lanes, Legend, Paragraph
 from enforcer.cli.viewer.short_names import ShortNames
@@ -31,8 +32,11 @@ _TONES = {
 _MARKS = {
     "-": "green",
     "=": "bold green",
+    ".": "yellow",
+    ":": "yellow",
     "?": "yellow",
-    "#": "bold red",
+    "*": "bold red",
+    "/": "dim",
     "w": "yellow",
     "x": "red",
     "T": "bold cyan",
@@ -42,14 +46,50 @@ _MARKS = {
 _ORDER = "".join(MARKS)
 _NUMBER = re.compile(r"[0-9][0-9,.]*")
 _BAR = 16  # cells
-_HOST_COLUMNS, _DEVICE_COLUMNS = ("node", "holder"), ("LUN", "device", "part", "of")
+_LANE_NAME = 32  # cells
+#: What the names in a column are names of, by its header.
+_NAMES_OF = {
+    **dict.fromkeys(("node", "holder", "logged by"), "node"),
+    **dict.fromkeys(("LUN", "device", "part", "of"), "device"),
+    "rule": "rule",
+    "program": "program",
+}
 
 
-def draw(blocks: Iterable[Block], output: Output) -> None:
+class _ScreenNames:
+    """Shortens a name so that it differs from all others of its kind on the screen, also those that stand whole."""
+
+    def __init__(self, blocks: Sequence[Block]) -> None:
+        self._short = {kind: ShortNames(hosts=kind == "node") for kind in _NAMES_OF.values()}
+        self._names = {kind: dict[str, None]() for kind in self._short}
+        for kind, name in (each for block in blocks for each in _names_in(block)):
+            self._names[kind][for_terminal(name, PATH_LIMIT)] = None
+
+    def within(self, kind: str, width: int) -> Mapping[str, str]:
+        """Return what to show for each escaped name of a kind."""
+        return self._short[kind].within(width, self._names[kind])
+
+
+def _names_in(block: Block) -> Iterator[tuple[str, str]]:
+    """Yield each name in a block, after its kind."""
+    match block:
+        case Paragraph():
+            yield from (("node", node) for node in block.nodes)
+        case Grid():
+            for at, header in enumerate(block.header):
+                yield from ((_NAMES_OF[header], str(row[at])) for row in block.rows if header in _NAMES_OF)
+        case Lanes():
+            for part, _, node in (name.rpartition(" ") for name in block.lanes):
+                yield from (("device", part), ("node", node))
+
+
+def draw(blocks: Sequence[Block], output: Output) -> None:
     """Draw the blocks, with an empty line before each title, heading and table."""
-    width, spaced = output.console.width, True
-    hosts = ShortNames(hosts=True)
-    short = dict.fromkeys(_HOST_COLUMNS, hosts) | dict.fromkeys(_DEVICE_COLUMNS, ShortNames())
+    width, spaced, short = output.console.width, True, _ScreenNames(blocks)
+    charts = [block for block in blocks if isinstance(block, Lanes)]
+    names = _lane_names(charts, short)  # all of one width, so that a column is the same time in each LUN
+    indent = max(map(width_of, names.values()), default=0)
+    space = max(10, min(STEPS, width - indent - 3))
     for block in blocks:
         heads = isinstance(block, Paragraph) and block.tone in ("title", "heading")
         if not spaced and (heads or isinstance(block, Grid)):
@@ -65,25 +105,26 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
             case Grid():
                 output.draw(_grid(block, width, short))
             case Lanes():
-                output.draw(*_lanes(block, width, hosts))
+                output.draw(*_lanes(block, names, indent, space), *_axis(block, indent, space))
             case Legend():
-                output.draw(*_legend(width))
+                drawn = {mark for each in charts for lane in each.lanes.values() for mark in _squeezed(lane, space)}
+                output.draw(*_legend(drawn, width))
 
 
-def _grid(grid: Grid, width: int, short: Mapping[str, ShortNames]) -> Table:
-    """Lay out a table. ``short`` has the columns of names, by their headers."""
+def _grid(grid: Grid, width: int, short: _ScreenNames) -> Table:
+    """Lay out a table."""
     rows = [[f"{x:,}" if isinstance(x, int) else for_terminal(x, PATH_LIMIT) for x in row] for row in grid.rows]
     wanted = [max(map(width_of, column)) for column in zip(grid.header, *rows, strict=True)]
     if grid.bars:
         wanted[0] = max(wanted[0], 24)  # so that several such tables line up
     columns = ColumnWidths(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
     for at, name in enumerate(grid.header):
-        if name in short and columns.widths[at] < wanted[at]:
-            shown = short[name].within(columns.widths[at], (row[at] for row in rows))
+        if (kind := _NAMES_OF.get(name)) and columns.widths[at] < wanted[at]:
+            shown = short.within(kind, columns.widths[at])
             for row in rows:
                 row[at] = shown[row[at]]
-            least = len(name) if name in _HOST_COLUMNS and not grid.bars else columns.widths[at]
-            columns.settle(at, max([least, *map(width_of, shown.values())]))
+            least = len(name) if kind == "node" and not grid.bars else columns.widths[at]
+            columns.settle(at, max([least, *(width_of(row[at]) for row in rows)]))
     widths = columns.widths
     bar = min(_BAR, width - sum(widths) - 2 * len(widths)) if grid.bars else 0
     table = Table(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="bold")
@@ -114,11 +155,11 @@ def _bar(grid: Grid, row: int, width: int) -> Text:
     return Text.assemble(("#" * refused, _MARKS["x"]), ("w" * (whole - refused), _MARKS["w"]))
 
 
-def _legend(width: int) -> list[Text]:
-    """Wrap the legend so that no mark is separated from its meaning."""
+def _legend(drawn: Container[str], width: int) -> list[Text]:
+    """Explain the marks that are drawn. Lines wrap so that no mark is separated from its meaning."""
     lines: list[Text] = []
-    for mark, style in _MARKS.items():
-        entry = Text.assemble((mark, style), " ", MARKS[mark])
+    for mark in (each for each in _MARKS if each in drawn):
+        entry = Text.assemble((mark, _MARKS[mark]), " ", MARKS[mark])
         if lines and len(lines[-1]) + 2 + len(entry) <= width:
             lines[-1] += Text("  ") + entry
         else:
@@ -126,15 +167,45 @@ def _legend(width: int) -> list[Text]:
     return lines
 
 
-def _lanes(lanes: Lanes, width: int, short: ShortNames) -> Iterator[Text]:
-    """Draw each lane after its name, and the times below them."""
-    shown = short.within(32, map(for_terminal, lanes.lanes))
-    names = max(map(width_of, shown.values()), default=0)
-    space = max(10, min(STEPS, width - names - 3))
-    for node, lane in lanes.lanes.items():
-        marks = "".join(
-            max(lane[at * STEPS // space : (at + 1) * STEPS // space], key=_ORDER.index) for at in range(space)
-        )
-        runs = [(found[0], _MARKS.get(found[1], "")) for found in re.finditer(r"(.)\1*", marks)]
-        yield Text.assemble(fitted(shown[for_terminal(node)], names), " |", *runs, "|")
-    yield cell(" " * (names + 1) + lanes.since + lanes.until.rjust(space + 2 - len(lanes.since)), "dim")
+def _lane_names(charts: Sequence[Lanes], short: _ScreenNames) -> dict[str, str]:
+    """Return what to show for the name of each lane: a node, perhaps after a partition or volume."""
+    split = {
+        name: [for_terminal(each, PATH_LIMIT) for each in name.rpartition(" ")[::2]]
+        for chart in charts
+        for name in chart.lanes
+    }
+    if any(width_of(" ".join(each).strip()) > _LANE_NAME for each in split.values()):
+        widest = max(width_of(part) for part, _ in split.values())
+        nodes = short.within("node", max(_LANE_NAME - 1 - widest, _LANE_NAME // 2))
+        parts = short.within("device", _LANE_NAME - 1 - max(width_of(nodes[node]) for _, node in split.values()))
+        split = {name: [parts[part], nodes[node]] for name, (part, node) in split.items()}
+    return {name: " ".join(filter(None, each)) for name, each in split.items()}
+
+
+def _squeezed(lane: str, space: int) -> str:
+    """Fit a lane into so many cells. Each shows the gravest mark of its steps."""
+    return "".join(max(lane[at * STEPS // space : (at + 1) * STEPS // space], key=_ORDER.index) for at in range(space))
+
+
+def _lanes(lanes: Lanes, names: Mapping[str, str], indent: int, space: int) -> Iterator[Text]:
+    """Draw each lane after its name."""
+    for name, lane in lanes.lanes.items():
+        runs = [(found[0], _MARKS.get(found[1], "")) for found in re.finditer(r"(.)\1*", _squeezed(lane, space))]
+        yield Text.assemble(fitted(names[name], indent), " |", *runs, "|")
+
+
+def _axis(lanes: Lanes, indent: int, space: int) -> Iterator[Text]:
+    """Draw the times of both ends, and the ticks that fit. Those of a folded axis get lines of their own."""
+    ends = lanes.since + lanes.until.rjust(space + 2 - len(lanes.since))
+    lines = [] if lanes.folded else [ends]
+    for tick in sorted(lanes.ticks, key=lambda each: each.minor):
+        at, label = 1 + min(int(tick.at * space), space - 1), f"^{tick.label}"
+        if at + len(label) > space + 2:
+            at, label = max(0, at - len(tick.label)), f"{tick.label}^"
+        free = [n for n, line in enumerate(lines) if not line[max(0, at - 1) : at + len(label) + 1].strip()]
+        if not free and lanes.folded and not tick.minor:
+            free = [len(lines)]
+            lines.append(" " * (space + 2))
+        for n in free[:1]:
+            lines[n] = lines[n][:at] + label + lines[n][at + len(label) :]
+    yield from (cell(" " * (indent + 1) + line.rstrip(), "dim") for line in lines + [ends] * lanes.folded)

@@ -7,17 +7,37 @@ import math
 import time
 from collections.abc import Iterator
 from datetime import datetime, timedelta
-from itertools import count, takewhile
+from itertools import count, pairwise, takewhile
 
-from enforcer.cli.viewer.page_model import Tick
+from enforcer.audit.history.scan import format_seconds
+from enforcer.audit.history.time_scale import STEPS, TimeScale
+from enforcer.cli.viewer.page_model import Tick, format_time
 
 _MAX_STEPS = 8  # steps between the two ends
+_LABEL_ROOM = 0.12  # of the axis
 _HOUR = 3600
 _DAY = 24 * _HOUR
 _MONTH = 30.44 * _DAY
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, *(x * _HOUR for x in (1, 2, 3, 6, 12, 24, 48, 168)))
 _STEPS_MONTHS = (1, 2, 3, 6, *(12 * x * 10**power for power in range(4) for x in (1, 2, 5)))
 _A_MONDAY = datetime(2001, 1, 1)
+
+
+def axis_ticks(scale: TimeScale) -> list[Tick]:
+    """List the ticks of an axis. After a fold, one says where the time goes on, and the round ones are minor."""
+    if len(scale.stretches) == 1:
+        return ticks(scale.since_s, scale.until_s)
+    found: list[Tick] = []
+    for (before_s, _), (from_s, _) in pairwise(scale.stretches):
+        before, now = format_seconds(before_s), format_seconds(from_s)
+        same_day = format_time(before, "%F") == format_time(now, "%F")
+        found.append(Tick(scale.step(from_s) / STEPS, format_time(now, "%H:%M:%S" if same_day else "%m-%d %H:%M")))
+    for from_s, to_s in scale.stretches:
+        for each in (x for x in ticks(from_s, to_s) if not x.minor):
+            at = scale.step(from_s + each.at * (to_s - from_s)) / STEPS
+            if all(abs(at - other) >= _LABEL_ROOM for other in (0, 1, *(x.at for x in found))):
+                found.append(Tick(at, each.label, minor=True))
+    return sorted(found)
 
 
 def ticks(since_s: float, until_s: float) -> list[Tick]:

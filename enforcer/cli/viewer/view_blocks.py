@@ -8,12 +8,14 @@ from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from enforcer.audit.history.fencings import FENCED, Fencing
 from enforcer.audit.history.holds import LeaseEnd
-from enforcer.audit.history.scan import to_seconds
+from enforcer.audit.history.scan import format_seconds
 from enforcer.audit.history.timeline import MARKS
 from enforcer.audit.sentence import localize_times
+from enforcer.cli.viewer.columns import short_boot_ids
 from enforcer.cli.viewer.page_model import Block, Grid, IndexTable, Lanes, Legend, Paragraph, counted, format_time
-from enforcer.cli.viewer.ticks import ticks
+from enforcer.cli.viewer.ticks import axis_ticks
 from enforcer.cli.views.record_text import milliseconds
 from enforcer.frontend import advice
 
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from enforcer.audit.history.replay import ReplayResult
     from enforcer.audit.history.scan import ScanScope
     from enforcer.audit.history.summary import LogSummary
+    from enforcer.audit.history.time_scale import TimeScale
     from enforcer.audit.history.timeline import LunTimeline, Timeline, TimelineEvent, TimelineLease
     from enforcer.cli.planning.objections import Objections
 
@@ -30,6 +33,20 @@ _MAX_LUNS = 50  # of a timeline; those with an overlap come first
 _MAX_LUNS_ON_PAGE = 1000
 _FULL_TIME_FORMAT = "%Y-%m-%d %H:%M:%S"
 DEFAULTS = ("implicit", "multi_attached", "unknown", "on_deadline")
+#: Each kind of ``ALARMS`` in words, for one and for several. The gravest comes first.
+_ALARM_WORDS = {
+    "conflict": ("report of a disk in use on two nodes", "reports of a disk in use on two nodes"),
+    "alarm": ("warning of possible damage", "warnings of possible damage"),
+    "fence-failed": ("failed fencing", "failed fencings"),
+    "fence-unproven": ("unproven fencing", "unproven fencings"),
+    "cut": ("self-fencing by a cut", "self-fencings by a cut"),
+    "lease-lost": ("lost named lease", "lost named leases"),
+    FENCED: ("fencing", "fencings"),
+    "fence-run": ("run of a fence agent", "runs of a fence agent"),
+    "detach": ("time that the gate was switched off", "times that the gate was switched off"),
+    "off": ("switch-off with no gate loaded", "switch-offs with no gate loaded"),
+    "gap": ("gap in the log", "gaps in the log"),
+}
 
 
 def scope_blocks(scope: ScanScope, notes: Sequence[str]) -> Iterator[Block]:
@@ -37,7 +54,7 @@ def scope_blocks(scope: ScanScope, notes: Sequence[str]) -> Iterator[Block]:
     if scope.records:
         nodes = ", ".join(scope.nodes) if len(scope.nodes) <= 4 else counted(len(scope.nodes), "node")
         times = f"{format_time(scope.first, _FULL_TIME_FORMAT)} to {format_time(scope.last, _FULL_TIME_FORMAT + ' %Z')}"
-        yield Paragraph(f"{counted(scope.records, 'record')} of {nodes}, {times}", "quiet")
+        yield Paragraph(f"{counted(scope.records, 'record')} of {nodes}, {times}", "quiet", nodes=scope.nodes)
     counts = (scope.lost, "lost record"), (scope.damaged, "damaged line")
     if missing := [counted(count, what) for count, what in counts if count]:
         yield Paragraph(f"Missing: {', '.join(missing)}.", "warning")
@@ -55,6 +72,7 @@ def _mount_point_labels(mount_points: Mapping[str, str] | None) -> dict[str, str
 
 def summary_blocks(
     found: LogSummary,
+    fencings: Sequence[Fencing],
     *,
     double: Sequence[str] = (),
     mount_points: Mapping[str, str] | None = None,
@@ -76,9 +94,7 @@ def summary_blocks(
     if not complete:
         yield Paragraph("Cannot tell whether that is all: records are missing.", "warning")
     if found.alarms:
-        yield Paragraph("!! " + ", ".join(f"{kind}: {times:,}" for kind, times in sorted(found.alarms.items())), "bad")
-        worst = sorted(found.latest_alarms, key=lambda each: each.kind == "conflict")[-_MAX_ROWS:]
-        yield Grid(("time", "node", "alarm"), [(format_time(x.time), x.node, x.reason) for x in worst], prose=True)
+        yield from _alarm_blocks(found, fencings)
     for group, counts in found.stopped.items():
         if top := counts[:_MAX_ROWS]:
             beside = places if group == "lun" else {}
@@ -97,6 +113,17 @@ def summary_blocks(
         yield from (Paragraph(command, "code") for command in commands)
 
 
+def _alarm_blocks(found: LogSummary, fencings: Sequence[Fencing]) -> Iterator[Block]:
+    """Count the alarms and list the latest. A fencing counts once, however many nodes have recorded it."""
+    counts = found.alarms | {FENCED: len(fencings)}
+    said = [counted(counts[kind], *words) for kind, words in _ALARM_WORDS.items() if counts.get(kind)]
+    yield Paragraph(f"!! Alarms: {', '.join(said)}.", "bad")
+    notes = [(x.kind == "conflict", x.time, x.node, x.reason) for x in found.latest_alarms if x.kind != FENCED]
+    worst = sorted([*notes, *((False, *each) for each in fencings)])[-_MAX_ROWS:]
+    rows = [(format_time(time), node, short_boot_ids(reason)) for _, time, node, reason in worst]
+    yield Grid(("time", "logged by", "alarm"), rows, prose=True)
+
+
 def _next_commands(found: LogSummary, *, double: bool) -> Iterator[str]:
     if double or found.alarms or found.stopped["holder"]:
         yield "enforcer audit timeline"
@@ -112,6 +139,7 @@ def _and_more(count: int, where: str = "--json has all") -> Iterator[Block]:
 
 def timeline_blocks(
     found: Timeline,
+    scale: TimeScale,
     *,
     leases: bool,
     complete: bool = True,
@@ -143,15 +171,16 @@ def timeline_blocks(
     shown = found.luns[: _MAX_LUNS_ON_PAGE if page else _MAX_LUNS]
     if page and len(shown) > 1:
         rows = [(x.lun + places.get(x.lun, ""), x.lease_count, x.refusals, x.would_refuse, x.overlaps) for x in shown]
-        yield IndexTable(("LUN", "leases", "refused", "would", "two nodes"), rows)
+        yield IndexTable(("LUN", "leases", "refused", "would refuse", "two nodes"), rows)
     if shown:
         yield Legend()
-    axis = ticks(to_seconds(found.since), to_seconds(found.until))
+    since, until = (format_time(format_seconds(each)) for each in (scale.since_s, scale.until_s))
+    ticks = axis_ticks(scale)
     for row, each in enumerate(shown):
         counts = f"{counted(each.lease_count, 'lease')}, {counted(each.refusals, 'refusal')}"
         would = f", {counted(each.would_refuse, 'would-be refusal')}" if each.would_refuse else ""
         yield Paragraph(f"{each.lun}{places.get(each.lun, '')}: {counts}{would}", "heading", row)
-        yield Lanes(_lanes(each, volumes or {}), format_time(found.since), format_time(found.until), axis)
+        yield Lanes(_lanes(each, volumes or {}), since, until, ticks, folded=len(scale.stretches) > 1)
         yield from _lun_blocks(each, volumes or {}, leases=leases)
     yield from _and_more(len(found.luns) - len(shown), "name a LUN or a mask to see them")
     if found.gaps:
@@ -186,10 +215,10 @@ def _lun_blocks(lun: LunTimeline, volumes: Mapping[str, str], *, leases: bool) -
         ]
         yield Grid(("holder", "part", "token", "from", "to"), rows, prose=True)
         yield from _and_more(lun.lease_count - len(rows), "--until shows earlier ones")
-    if lun.events:
-        worst = sorted(lun.events, key=lambda each: each.kind == "overlap")[-_MAX_ROWS:]
+    if events := [each for each in lun.events if each.kind != "fenced"]:  # a fencing is listed once for all LUNs
+        worst = sorted(events, key=lambda each: each.kind == "overlap")[-_MAX_ROWS:]
         yield _event_table(sorted(worst, key=lambda each: each.time))
-        yield from _and_more(len(lun.events) - _MAX_ROWS, "--until shows earlier ones")
+        yield from _and_more(len(events) - _MAX_ROWS, "--until shows earlier ones")
 
 
 def _describe_end(lease: TimelineLease) -> str:

@@ -21,6 +21,7 @@ from enforcer.audit.history.readiness import ReadinessCollector, RuleReadiness
 from enforcer.audit.history.scan import LATEST_S, ScanScope, count_missing, filter_batches
 from enforcer.audit.history.sightings import LeaseSightings
 from enforcer.audit.history.summary import SummaryCollector
+from enforcer.audit.history.time_scale import TimeScale
 from enforcer.audit.history.timeline import Timeline, build_timeline, overlap_counts
 from enforcer.audit.read import reader
 from enforcer.audit.read.decoding import decoder
@@ -29,7 +30,7 @@ from enforcer.audit.read.log_reader import LogReader
 from enforcer.audit.read.record_filter import RecordFilter
 from enforcer.audit.read.unread import UnreadRange, exit_status
 from enforcer.cli.viewer import log_selection, view_blocks
-from enforcer.cli.viewer.listings import LatestRecords, activity_blocks
+from enforcer.cli.viewer.listings import LatestRecords, activity_blocks, fencing_blocks
 from enforcer.cli.viewer.log_selection import SelectedLogs
 from enforcer.cli.viewer.page_model import Block, Paragraph
 from enforcer.cli.viewer.pager import paged
@@ -92,12 +93,14 @@ def run(options: Namespace, output: Output) -> int:
         double = _double_uses(scan.seen, options, wanted)
         summary, places = scan.summary.result(), scan.seen.mount_points
         found |= {**asdict(summary), "double_uses": double, "mount_points": places}
-        blocks += view_blocks.summary_blocks(summary, double=list(double), mount_points=places, complete=not unread)
+        blocks += view_blocks.summary_blocks(
+            summary, scan.summary.fencings.result(), double=list(double), mount_points=places, complete=not unread
+        )
         shows = bool(double or summary.effects["refuse"] or summary.effects["would-refuse"])
     if "timeline" in views:
         masks = [*names, *(options.device or ())]
         try:
-            held = _timeline(scan, options, masks)
+            held, scale = _timeline(scan, options, masks)
         except EnforcerError as error:
             raise _with_unread(error, unread) from None
         found |= asdict(held) if options.json else {}
@@ -107,10 +110,13 @@ def run(options: Namespace, output: Output) -> int:
         mounts, commands = scan.activity.mounts({each.lun for each in held.luns}), sorted(scan.activity.commands)
         found |= {"mounts": [x._asdict() for x in mounts], "commands": [x._asdict() for x in commands]}
         overlapping = {each.lun for each in held.luns if each.overlaps}
-        blocks[at:at] = activity_blocks(mounts, commands, overlapping, 200 if options.html else 10)
-        blocks[at:at] = view_blocks.timeline_blocks(
-            held, leases=leases, complete=not unread, page=bool(options.html), volumes=scan.activity.volume_names()
-        )
+        page, volumes = bool(options.html), scan.activity.volume_names()
+        limit = 200 if page else 10
+        blocks[at:at] = [
+            *view_blocks.timeline_blocks(held, scale, leases=leases, complete=not unread, page=page, volumes=volumes),
+            *fencing_blocks(scan.activity.fencings.result(), limit),
+            *activity_blocks(mounts, commands, overlapping, limit),
+        ]
     rules = names or scan.trials.unready() if "ready" in views else []
     for rule, against, enforces in _objections(rules, scan.trials, options.socket):
         readiness = _readiness(scan, unread, rule, alone=bool(names), objected=bool(against.found))
@@ -201,7 +207,7 @@ def _seconds(moment: datetime | None) -> float:
 
 
 @_gc_disabled()
-def _timeline(scan: _LogScan, options: Namespace, masks: Sequence[str]) -> Timeline:
+def _timeline(scan: _LogScan, options: Namespace, masks: Sequence[str]) -> tuple[Timeline, TimeScale]:
     since_s, until_s = map(_seconds, log_selection.time_range(options))
     return build_timeline(
         scan.seen,
@@ -210,6 +216,7 @@ def _timeline(scan: _LogScan, options: Namespace, masks: Sequence[str]) -> Timel
         _lun_filter(scan.seen, masks) if masks else lambda _: True,
         leases=bool(masks or options.at or options.json),
         outages=scan.outages,
+        for_json=bool(options.json),
     )
 
 

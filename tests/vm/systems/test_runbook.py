@@ -115,7 +115,7 @@ def test_a_split_brain_is_repaired_and_its_logs_show_what_happened(site):
     (gap_s,) = re.findall(rf"NO GATE: switched off by {USER} \(enforcer off\): (\d+) s", told)
     assert least_s - 1 <= int(gap_s) <= most_s + 1
     assert re.search(r"node-1 /dev/\S+ /srv/db .*node-2 /dev/\S+ /srv/db \(found there", told)
-    assert re.search(rf"node-1 {USER} boot \S+ of node-2 was confirmed as fenced", told)
+    assert re.search(rf"node-1 boot \S+ of node-2 was confirmed as fenced \(by {USER}\)", told)
 
 
 def test_a_disk_that_was_mounted_beside_a_dead_node_is_outdated_and_keeps_its_data(site):

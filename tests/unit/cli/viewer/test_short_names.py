@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""No two names of nodes, devices or LUNs are shortened alike."""
+"""No two names of nodes, devices, rules or programs are shortened alike."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 import re
 
 import pytest
-from lab_day import ONE, TWO, enforcer
+from lab_day import ONE, TWO, enforcer, log_of, records
 
 from enforcer.cli.viewer import short_names
 from enforcer.cli.viewer.fit import fitted, width_of
@@ -49,6 +49,28 @@ def test_the_tables_of_the_timeline_tell_nodes_apart(audit, monkeypatch):
     monkeypatch.setenv("COLUMNS", "60")
     shown = set(re.findall(r"(?m)^\d\d-\d\d \S+ +(db\S+)", audit("timeline")))
     assert shown - {FIRST, SECOND} == {"db-prod-01", "db-prod-02"}
+
+
+def test_a_node_is_not_shortened_to_the_host_of_a_namesake_in_another_table(tmp_path, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "60")
+    text = (ONE.read_text() + TWO.read_text()).replace("node-1", "node1.dc1.example.com")
+    (tmp_path / "log").write_text(text.replace("node-2", "node1.dc2.example.com"))
+    shown = enforcer("audit", "timeline", "/srv/web", "--file", tmp_path / "log").out
+    assert re.findall(r"(?m)^(\S+) +all ", shown) == ["node1.dc1"]  # the only holder, in a narrow column
+    assert re.search(r"node1\.dc2\.example\.com +OVERLAP", shown)
+
+
+@pytest.mark.parametrize("words", [["summary"], ["--columns", "time,event,rule,caller"]], ids=["summary", "table"])
+def test_rules_and_programs_that_differ_in_the_middle_are_told_apart(tmp_path, monkeypatch, words):
+    monkeypatch.setenv("COLUMNS", "40")
+    refusal = next(each for each in records() if each.get("effect") == "refuse")
+    some = [
+        refusal | {"rule": f"database-{x}-primary", "caller": refusal["caller"] | {"comm": f"backup-{x.lower()}-daily"}}
+        for x in "QZ"
+    ]
+    shown = enforcer("audit", *words, "--file", log_of(some, tmp_path / "log")).out
+    assert "database-Q-primary" not in shown and "backup-q-daily" not in shown
+    assert all(letter in shown for letter in "QZqz")
 
 
 @pytest.mark.parametrize("form", ["--json", "--csv", "--wide"])
