@@ -3,4 +3,5 @@
 
 from tools.bench.path_length import main
 
-raise SystemExit(main())
+if __name__ == "__main__":
+    raise SystemExit(main())
