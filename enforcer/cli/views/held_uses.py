@@ -22,6 +22,7 @@ from enforcer.util.json_fields import mapping, mappings, number, text
 
 Answer = Mapping[str, object]
 STATES: Final = ("conflict", "damaged", "stranded", "evictable", "expired", "fenced", "rebooted", "held")  # worst first
+_MOUNTED: Final = "mounted at "
 _STATE_WORDS: Final = {"live": "held", "preemptible": "evictable"}
 _MODE_WORDS: Final = {Mode.CW.value: "shared", Mode.PR.value: "read-only"}
 
@@ -98,10 +99,11 @@ def _keys(lease: Answer, names: DiskNames) -> Iterator[Hashable]:
         yield "uuid", resource.path[-1]
     if named := visible_volume(volume) or names.volume(resource):
         yield "volume", named
-    if target and text(facts, "fstype") == "btrfs":
+    if target and text(facts, "fstype") == "btrfs" and not pools_of(lease):  # containers may have the same target
         yield "btrfs", target
-    # Uses that were granted in one step share their token, so it only counts where the facts tell them apart.
-    if target or text(facts, "use") or text(facts, "kind") == UseKind.DM_LOAD:
+    # Uses share their token if they were granted in one step, or put into a rebuilt store. So it only counts where the
+    # facts tell them apart.
+    if target or text(facts, "use").startswith(_MOUNTED) or text(facts, "kind") == UseKind.DM_LOAD:
         yield number(lease, "token"), volume, target, text(facts, SET), text(facts, "use"), liveness(lease)
 
 
@@ -150,7 +152,7 @@ def _purpose(facts: Answer) -> str:
     if target := text(facts, "target", PATH_LIMIT):
         return target
     if found := text(facts, "use", PATH_LIMIT):  # it began before its lease
-        return found.removeprefix("mounted at ")
+        return found.removeprefix(_MOUNTED)
     if text(facts, "kind") == UseKind.SWAP:
         return "swap"
     if text(facts, "kind") == UseKind.MOUNT:

@@ -218,3 +218,15 @@ def test_the_work_grows_with_the_leases_and_no_faster():
         return pstats.Stats(profile).total_calls
 
     assert calls(400) < 4.5 * calls(100)
+
+
+def test_uses_that_a_rebuilt_store_gave_one_token_keep_their_rows(who):
+    leases = [lease(f"wwn-{x}", 7, use="open") for x in "ab"]
+    assert [row.split()[0] for row in rows(who({"leases": leases}))] == ["wwn-a", "wwn-b"]
+
+
+def test_two_btrfs_that_containers_mount_at_one_path_keep_their_rows(who):
+    leases = [
+        lease(f"wwn-{n}", n, fstype="btrfs", target="/data", **{f"name:pool:btrfs-{str(n) * 32}": ""}) for n in (1, 2)
+    ]
+    assert len(rows(who({"leases": leases}))) == 2
