@@ -13,6 +13,7 @@ from enforcer.audit.read.view import parse_time
 from enforcer.cli.views.disk_names import DiskNames, visible_volume
 from enforcer.cli.views.leased_pools import pools_of
 from enforcer.cli.views.liveness import liveness
+from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Mode, ResourceId, ResourceSet, UseKind
 from enforcer.model.disks.volumes import is_change, is_volume
 from enforcer.model.lease import CLAIM, POD, SET, UNREADABLE
@@ -138,12 +139,15 @@ def _name(leases: Sequence[Answer], facts: Answer, names: DiskNames) -> tuple[st
         return for_terminal(given), "named lease"
     if claim := text(facts, CLAIM):
         return claim, ""
-    if pool := min((pool for lease in leases for pool in pools_of(lease)), default=None):
+    pools = sorted(pool for lease in leases for pool in pools_of(lease))
+    disks = [each for each in resources if not is_pool(each.lun)] or resources
+    if pool := next((each for each in pools if each.name or is_pool(disks[0].lun)), None):
         return for_terminal(pool.name or pool.id), pool.kind_name
+    kind = pools[0].kind_name if pools else ""
     if volume := visible_volume(text(facts, "volume")) or next(filter(None, map(names.volume, resources)), ""):
-        return volume, ""
-    first, *others = dict.fromkeys(names.of(each) for each in resources)
-    return first, f"{1 + len(others)} disks" if others else ""
+        return volume, kind
+    first, *others = dict.fromkeys(map(names.of, disks))
+    return first, f"{kind and f'{kind} on '}{1 + len(others)} disks" if others else kind
 
 
 def _purpose(facts: Answer) -> str:

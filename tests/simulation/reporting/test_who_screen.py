@@ -8,7 +8,9 @@ from enforcer.cli.views.held_uses import held_uses
 from tools.simulation.scheduler import until
 
 
-@pytest.mark.parametrize(("stack", "name"), [("volumes", "vg/lv0"), ("md", "books"), ("multipath", "mpath")])
+@pytest.mark.parametrize(
+    ("stack", "name"), [("volumes", "vg/lv0"), ("md", "books"), ("multipath", "mpath"), ("btrfs", "wwn-")]
+)
 def test_a_dead_node_leaves_one_use_with_its_name(stack, name):
     def story(site):
         one, two = site.nodes

@@ -230,3 +230,13 @@ def test_two_btrfs_that_containers_mount_at_one_path_keep_their_rows(who):
         lease(f"wwn-{n}", n, fstype="btrfs", target="/data", **{f"name:pool:btrfs-{str(n) * 32}": ""}) for n in (1, 2)
     ]
     assert len(rows(who({"leases": leases}))) == 2
+
+
+def test_a_pool_without_a_name_has_that_of_its_volume_or_disk(who):
+    one, two = (f"name:pool:btrfs-{x * 32}" for x in "12")
+    leases = [lease(x, 1, volume="vg/home", target="/home", **{one: ""}) for x in (one, volume(0, "a"))]
+    leases += [lease(x, 2, target="/srv", **{two: ""}) for x in (two, "wwn-a", "wwn-b")]
+    assert rows(who({"leases": leases})) == [
+        "vg/home db-prod-01 held ? /home, btrfs",
+        "wwn-a db-prod-01 held ? /srv, btrfs on 2 disks",
+    ]
