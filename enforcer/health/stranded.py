@@ -8,9 +8,10 @@ from dataclasses import replace
 from shlex import quote
 from typing import cast
 
+from enforcer.model.disks.pools import pools_in
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import Finding, finding, format_names
-from enforcer.model.lease import UNREPORTED, HeldLease, Liveness
+from enforcer.model.lease import UNREPORTED, HeldLease, Lease, Liveness
 from enforcer.util.json_fields import mapping, mappings, text, texts
 
 _TAINT = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
@@ -28,14 +29,20 @@ def sections(leases: Iterable[HeldLease]) -> dict[str, object]:
     for (section, node, boot_id), own in sorted(boots.items()):
         entry: dict[str, object] = {"node": node, "boot_id": boot_id}
         entry["resources"] = sorted({str(held.lease.resource) for held in own})
-        if any(held.lease.facts.get("volume") for held in own):
-            entry["names"] = sorted({held.lease.facts.get("volume") or str(held.lease.resource) for held in own})
+        if (names := sorted({_name(held.lease) for held in own})) != entry["resources"]:
+            entry["names"] = names
         flags = {
             "reserved": all(held.liveness is Liveness.PREEMPTIBLE for held in own),
             "name_in_use": any(held.namesake for held in own),
         }
         found.setdefault(section, []).append(entry | {key: True for key, holds in flags.items() if holds})
     return {**found}
+
+
+def _name(lease: Lease) -> str:
+    """Name a lease as its administrator does, as far as the lease itself tells."""
+    pool = next((each for each in pools_in(lease.facts) if each.resource == lease.resource), "")
+    return lease.facts.get("volume") or str(pool or lease.resource)
 
 
 def with_blockers(

@@ -96,3 +96,14 @@ def test_the_disks_become_free_by_themselves_only_where_the_screen_says_so(scree
             assert bool(until(lambda: works(site, "mount", 1), 3 * TTL_S, every_s=6)) == by_itself
 
     check(story, **setup)
+
+
+def test_a_stranded_md_array_has_its_name_in_the_finding(screen):
+    def story(site):
+        hold(site, "mount")
+        site.nodes[0].power_off()
+        sleep(2 * TTL_S)
+        shown = screen(site.nodes[1])
+        assert "! md array books, " in shown and "name:pool" not in shown
+
+    check(story, stack="md")
