@@ -59,7 +59,7 @@ def run(options: Namespace, output: Output) -> int:
     data |= {"pools": found} if (found := [pool for pool in pools if pool["resource"] in chosen]) else {}
     data |= {"reservations": _reservations(options, data)} if reports_keys else {}
     if options.json:
-        output.json({"schema": 1, **data})
+        output.json({"schema": 1, **{key: value for key, value in data.items() if key != "local_store"}})
         return Exit.OK
     from enforcer.cli.views import layer_table, narrow_table, who_summary, who_tables
 

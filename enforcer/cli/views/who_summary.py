@@ -20,7 +20,7 @@ from enforcer.model.disks.resource import ResourceId, ResourceSet
 from enforcer.model.disks.volumes import is_change, is_volume
 from enforcer.model.reservations.roster import RosterRole
 from enforcer.util.escape import PATH_LIMIT
-from enforcer.util.json_fields import mappings, text, texts
+from enforcer.util.json_fields import mappings, number, text, texts
 
 _MAX_NAMES = 8  # in one list
 _MEANINGS = {
@@ -33,7 +33,8 @@ _DISK_LABELS = {
     "live": "held here",
     "closing": "being released",
 }
-_DISK_STYLES = {"conflict": "bold red", "free": ""}
+_UNUSED = ("free", "not leased here")
+_DISK_STYLES = {"conflict": "bold red", **dict.fromkeys(_UNUSED, "")}
 
 
 def render(data: Answer, whole: Answer | None = None) -> list[RenderableType]:
@@ -76,7 +77,7 @@ def _other_disks(data: Answer, names: DiskNames, nodes: Mapping[str, str]) -> It
     leased = ResourceSet(ResourceId.parse(text(lease, "resource")) for lease in mappings(data, "leases"))
     devices = [(each, [*map(ResourceId.parse, texts(each, "resources"))]) for each in mappings(data, "devices")]
     divided = {outer for _, resources in devices for each in resources for outer in each.with_ancestors()[:-1]}
-    by_label = defaultdict[str, set[str]](set)
+    by_label, taken = defaultdict[str, set[str]](set), set[str]()
     for device, resources in devices:
         state = text(device, "state")
         if state == "unguarded" or (state in ("free", "unknown") and not divided.isdisjoint(resources)):
@@ -84,14 +85,22 @@ def _other_disks(data: Answer, names: DiskNames, nodes: Mapping[str, str]) -> It
         if device.get("reader") is True:
             label = "read here"
         elif state not in ("conflict", "mounted", "unknown") and any(map(leased.overlaps, resources)):
+            taken.add(names.of_device(device))
             continue
         elif state in ("free", "elsewhere") and (users := texts(device, "claimed_by")):
             label = f"claimed by {' and '.join(nodes.get(each, each) for each in users)}"
+        elif state == "free" and (text(device, "in_use") or number(device, "uses")):
+            label = "in use here without a lease"
+        elif state == "free" and data.get("local_store") is True:
+            label = "not leased here"  # the store knows no other node
         else:
             label = _DISK_LABELS.get(state, state or "unknown")
         by_label[label].add(names.of_device(device))
-    for label in sorted(by_label, key=lambda label: (label == "free", label)):
-        yield cell(f"{label}: {_listed(sorted(by_label[label]))}", _DISK_STYLES.get(label, "yellow"))
+    # The paths of a LUN share a name, and so do the hidden parts of a volume. It is free only if all of them are.
+    busy = taken.union(*(found for label, found in by_label.items() if label not in _UNUSED))
+    for label in sorted(by_label, key=lambda label: (label in _UNUSED, label)):
+        if found := by_label[label] - busy if label in _UNUSED else by_label[label]:
+            yield cell(f"{label}: {_listed(sorted(found))}", _DISK_STYLES.get(label, "yellow"))
 
 
 def _nodes(data: Answer, short: Mapping[str, str]) -> Iterator[Text]:

@@ -97,6 +97,7 @@ class WhoVerb:
             "boot_id": self._me.boot_id,
             "trouble": problem,
             **({"doubt": uncertainty} if uncertainty else {}),
+            **({"local_store": True} if self._store.name == "sqlite" else {}),
             "tells_keys": True,  # without it, the command of 0.6.0 does not ask for ``reservations``
             "cluster": await _cluster_section(self._view),
         }

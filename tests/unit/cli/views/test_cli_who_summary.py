@@ -240,3 +240,18 @@ def test_a_pool_without_a_name_has_that_of_its_volume_or_disk(who):
         "vg/home db-prod-01 held ? /home, btrfs",
         "wwn-a db-prod-01 held ? /srv, btrfs on 2 disks",
     ]
+
+
+@pytest.mark.parametrize("use", [{"in_use": "open for writing by dd"}, {"uses": 1}])
+def test_a_disk_that_is_used_here_without_a_lease_is_not_free_by_any_path(who, use):
+    said = who({"devices": [device("sda", "wwn-a", **use), device("sdb", "wwn-a"), device("sdc", "wwn-c")]})
+    assert said.splitlines()[-2:] == ["in use here without a lease: wwn-a", "free: wwn-c"]
+
+
+def test_a_volume_is_not_free_while_one_of_its_parts_is_leased(who):
+    parts = [device(f"dm-{n}", volume(n, x), aliases=[f"lv:vg/r_rimage_{n}"]) for n, x in enumerate("ab")]
+    assert "free" not in who({"leases": [lease(volume(0, "a"), 1)], "devices": parts})
+
+
+def test_a_store_that_knows_no_other_node_calls_no_disk_free(who):
+    assert who({"devices": [device("sda", "wwn-a")], "local_store": True}).endswith("\nnot leased here: wwn-a\n")
