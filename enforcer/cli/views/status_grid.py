@@ -58,10 +58,17 @@ def _nodes(status: Answer, who: Answer) -> Iterator[Text]:
     # On Kubernetes, a record counts as live until this node has watched it. The findings know more.
     silent = {each.subject for each in answers.findings(status) if each.code in _SILENT_CODES}
     silent |= others - {text(each, "node") for each in records if each.get("live") is True}
-    live = format_names([f"{me} (this node)", *sorted(others - silent)], _MAX_NODES_SHOWN)
-    yield cell(f"live: {live}")
-    if silent:
-        yield cell(f"silent: {format_names(sorted(silent), _MAX_NODES_SHOWN)}", "bold yellow")
+    live, gone = sorted(others - silent), sorted(silent - {me})
+    own = [each.get("live") is True for each in records if text(each, "node") == me]
+    if not who or text(who, "trouble"):
+        yield cell(f"{me} (this node); which nodes are live is not known", "yellow")
+    else:
+        has_session = any(own) if own else mapping(status, "store").get("no_session") is not True
+        (live if has_session else gone).insert(0, f"{me} (this node)")
+    if live:
+        yield cell(f"live: {format_names(live, _MAX_NODES_SHOWN)}")
+    if gone:
+        yield cell(f"silent: {format_names(gone, _MAX_NODES_SHOWN)}", "bold yellow")
     for other in mappings(status, "other_versions"):
         names = format_names(texts(other, "nodes"), _MAX_NODES_SHOWN)
         yield cell(f"version {text(status, 'version')} here, but {text(other, 'version')} on {names}", "yellow")

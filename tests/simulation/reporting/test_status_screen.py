@@ -71,6 +71,7 @@ def test_without_the_store_no_disk_looks_free(screen):
             sleep(2 * TTL_S)
             shown = screen(two)
         assert "No disk" not in shown and "Who holds what is not known" in shown and f"silent: {one.name}" not in shown
+        assert "live:" not in shown
 
     check(story)
 

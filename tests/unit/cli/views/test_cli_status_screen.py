@@ -67,3 +67,9 @@ def test_a_detail_is_shown_without_being_asked_for_when_it_reports_a_fault(scree
     assert "programs" not in screen(well) and "keeper" not in screen(well)
     assert "3 drops" in screen(well | {"kernel": {"programs": 12, "misses": 0, "drops": 3}})
     assert "NOT ALIVE: it was killed" in screen(well | {"keeper": {"alive": False, "detail": "it was killed"}})
+
+
+def test_this_node_is_not_called_live_when_its_session_has_ended(screen):
+    who = WHO | {"nodes": [{"node": "node-1", "live": True}, {"node": "node-2", "live": False}]}
+    shown = screen(status("etcd", findings=[]), who)
+    assert "live: node-1" in shown and "silent: node-2 (this node)" in shown
