@@ -51,12 +51,17 @@ def _labelled(label: str, cells: Iterable[Text]) -> list[_Row]:
     return [("" if index else label, each) for index, each in enumerate(cells)]
 
 
+def reported_silent(status: Answer) -> set[str]:
+    """Return the nodes that have no session, according to the findings."""
+    return {each.subject for each in answers.findings(status) if each.code in _SILENT_CODES}
+
+
 def _nodes(status: Answer, who: Answer) -> Iterator[Text]:
     """Name the live nodes, the silent ones, and those that run another version."""
     me, records = text(status, "node"), mappings(who, "nodes")
     others = {text(each, "node") for each in records} - {me}
     # On Kubernetes, a record counts as live until this node has watched it. The findings know more.
-    silent = {each.subject for each in answers.findings(status) if each.code in _SILENT_CODES}
+    silent = reported_silent(status)
     silent |= others - {text(each, "node") for each in records if each.get("live") is True}
     live, gone = sorted(others - silent), sorted(silent - {me})
     own = [each.get("live") is True for each in records if text(each, "node") == me]

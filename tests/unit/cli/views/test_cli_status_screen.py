@@ -73,3 +73,15 @@ def test_this_node_is_not_called_live_when_its_session_has_ended(screen):
     who = WHO | {"nodes": [{"node": "node-1", "live": True}, {"node": "node-2", "live": False}]}
     shown = screen(status("etcd", findings=[]), who)
     assert "live: node-1" in shown and "silent: node-2 (this node)" in shown
+
+
+def test_on_kubernetes_the_disk_of_a_silent_node_is_not_shown_as_held(screen):
+    who = WHO | {"leases": [each | {"liveness": "live"} for each in WHO["leases"]]}
+    shown = screen(status("kubernetes", findings=[finding("peer-silent", "node-1").as_json()]), who)
+    assert shown.splitlines()[-1].split()[1:3] == ["node-1", "stranded"] and "  held" not in shown
+
+
+@pytest.mark.parametrize("store", ["sqlite", "kubernetes"])
+def test_a_node_that_reads_only_some_leases_does_not_say_that_there_is_none(screen, store):
+    last = screen(status(store), WHO | {"leases": []}).lower()
+    assert "no disk is leased" not in last and ("this node has leased no" in last or "no disk of this node" in last)
