@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum, auto
+from shlex import quote
 
 from enforcer.cli.views.render import plain_text
 from enforcer.util.json_fields import mapping, number, text, texts
@@ -69,16 +70,26 @@ def sentences(status: Status) -> list[str]:
     if is_local:
         return ["this node's disks become free when Pacemaker has fenced it"]
     offered = text(lost, "guarantee")
-    guarantees = texts(takeover, "guarantees") or ["reservation" if takeover.get("reserves") else offered]
-    agent = {"has_agent": takeover.get("has_agent") is True, "on_demand": takeover.get("on_demand") is True}
-    within = plain_text(lost.get("worst_takeover_s"))
-    clauses = dict.fromkeys(
-        _CLAUSES[choose_takeover(each, status, **agent)].format(within=within, guarantee=each) for each in guarantees
-    )
-    first, *others = clauses
-    found = [f"{'some of ' if others else ''}this node's disks become free {first}", *(f"others {x}" for x in others)]
+    # A daemon of 0.6.0 tells neither the guarantees of its leases nor its fence agents.
+    ask = f"enforcer policy simulate --down {quote(text(status, 'node'))} says how this node's disks become free"
+    found = _ways(status) if takeover else [ask]
     if offered == "none" and takeover.get("wants_self_fencing"):
         found.append(f"new leases promise no self-fencing, because {text(lost, 'reason')}")
     if offered == "none" and (older := number(status, "self_fencing_leases")):
         found.append(f"do not pause this machine: it has {counted(older, 'older lease')} with self-fencing")
     return found
+
+
+def _ways(status: Status) -> list[str]:
+    """Say each way that frees one of this node's leases, or its next ones if it has none."""
+    lost, takeover = mapping(status, "lost"), mapping(status, "takeover")
+    held = texts(takeover, "guarantees")
+    guarantees = held or [*(["reservation"] if takeover.get("reserves") else []), text(lost, "guarantee")]
+    agent = {"has_agent": takeover.get("has_agent") is True, "on_demand": takeover.get("on_demand") is True}
+    within = plain_text(lost.get("worst_takeover_s"))
+    first, *others = dict.fromkeys(
+        _CLAUSES[choose_takeover(each, status, **agent)].format(within=within, guarantee=each) for each in guarantees
+    )
+    if others and not held:
+        return [f"this node's reserved disks become free {first}", f"any others {others[0]}"]
+    return [f"{'some of ' if others else ''}this node's disks become free {first}", *(f"others {x}" for x in others)]

@@ -138,7 +138,7 @@ def takeover_section(settings: Settings, leases: Leases, promises: Promises, res
     Nodes get the same fence agents, so this node's own table stands for those of the others.
     """
     held = leases.held()
-    disks = (lease for lease, _ in held if lease.mode is Mode.EX and _is_disk(lease.resource))
+    disks = (lease for lease, _ in held if lease.mode is not Mode.PR and _is_disk(lease.resource))
     ways = {
         "guarantees": sorted({str(lease.guarantee) for lease in disks}, key=lambda each: (each == "none", each)),
         "reserves": reservations.is_enabled,

@@ -1,18 +1,24 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The screen of ``enforcer status`` on the stores and with the faults that the simulation lacks."""
 
+from unittest.mock import MagicMock
+
 import pytest
 from cli_samples import STATUS, WHO, printed
 
 from enforcer.cli.main import main
 from enforcer.cli.views import if_lost
+from enforcer.daemon.status.sections import takeover_section
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.findings import finding
+from enforcer.model.lease import Holder, Lease
 
 PAUSES = {"guarantee": "none", "reason": "this machine may be paused", "worst_takeover_s": 35.6}
 
 
 def status(store, view="none", **more):
-    return STATUS | {"store": {"kind": store, "reachable": True}, "cluster": {"view": view}, "lost": PAUSES, **more}
+    known = {"lost": PAUSES, "takeover": {"guarantees": []}}
+    return STATUS | {"store": {"kind": store, "reachable": True}, "cluster": {"view": view}, **known, **more}
 
 
 @pytest.fixture
@@ -85,3 +91,25 @@ def test_on_kubernetes_the_disk_of_a_silent_node_is_not_shown_as_held(screen):
 def test_a_node_that_reads_only_some_leases_does_not_say_that_there_is_none(screen, store):
     last = screen(status(store), WHO | {"leases": []}).lower()
     assert "no disk is leased" not in last and ("this node has leased no" in last or "no disk of this node" in last)
+
+
+CUTS = {"guarantee": "cut", "worst_takeover_s": 35.6}
+
+
+def test_no_way_is_promised_for_an_older_daemon_whose_leases_may_lack_it():
+    (sentence,) = if_lost.sentences(STATUS | {"lost": CUTS})
+    assert sentence.startswith("enforcer policy simulate --down node-2 ")
+
+
+def test_an_eviction_is_promised_only_for_reserved_disks():
+    reserved, others = if_lost.sentences(status("etcd", takeover={"reserves": True}))
+    assert "reserved disks" in reserved and "evicts" in reserved and "when you confirm" in others
+
+
+@pytest.mark.parametrize(("mode", "by_itself"), [(Mode.CW, False), (Mode.PR, True)])
+def test_a_shared_lease_without_a_guarantee_is_not_said_to_become_free_by_itself(mode, by_itself):
+    leases, promises = MagicMock(), MagicMock(**{"missing_guarantees.return_value": {}})
+    leases.held.return_value = [(Lease(ResourceId("wwn-a"), mode, Holder("node-2", "b", "s"), 1, ""), None)]
+    section = takeover_section(MagicMock(), leases, promises, MagicMock(is_enabled=False))
+    (sentence,) = if_lost.sentences(status("etcd", lost=CUTS, **section))
+    assert ("fences itself" in sentence) == by_itself
