@@ -21,3 +21,12 @@ def test_a_dead_node_leaves_one_use_with_its_name(stack, name):
         assert use.name.startswith(name) and (use.node, use.state) == (one.name, "stranded")
 
     check(story, stack=stack)
+
+
+def test_a_mounted_md_array_is_shown_with_its_mount_point_on_each_node():
+    def story(site):
+        hold(site, "fsconfig")  # the step "mount" only assembles the array
+        for node in site.nodes:
+            assert until(lambda node=node: held_uses(ask(node, "who"))[0].purpose.startswith("/"), 30, every_s=2)
+
+    check(story, stack="md")
