@@ -9,6 +9,7 @@ from shlex import quote
 from typing import cast
 
 from enforcer.model.disks.pools import pools_in
+from enforcer.model.disks.resource import Mode
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import Finding, finding, format_names
 from enforcer.model.lease import UNREPORTED, HeldLease, Lease, Liveness
@@ -37,6 +38,11 @@ def sections(leases: Iterable[HeldLease]) -> dict[str, object]:
         }
         found.setdefault(section, []).append(entry | {key: True for key, holds in flags.items() if holds})
     return {**found}
+
+
+def liveness_of_silent_holder(mode: str) -> Liveness:
+    """Return the liveness of a lease on Kubernetes whose holder is known to be silent. Time frees only a reader's."""
+    return Liveness.SILENT if mode == Mode.PR else Liveness.STRANDED
 
 
 def _name(lease: Lease) -> str:

@@ -12,8 +12,7 @@ from enforcer.cli.uncertainty import uncertainty_reason
 from enforcer.cli.views import finding_lines, status_grid
 from enforcer.cli.views.render import cell
 from enforcer.cli.views.use_table import use_table
-from enforcer.health import answers
-from enforcer.model.disks.resource import Mode
+from enforcer.health import answers, stranded
 from enforcer.model.lease import Liveness
 from enforcer.util.json_fields import mapping, mappings, text
 
@@ -44,4 +43,4 @@ def _with_known_liveness(lease: Answer, silent: Container[str]) -> Answer:
     """Correct a lease on Kubernetes, whose holder counts as live until this node has watched it."""
     if text(lease, "liveness") != Liveness.LIVE or text(mapping(lease, "holder"), "node") not in silent:
         return lease
-    return {**lease, "liveness": str(Liveness.SILENT if text(lease, "mode") == Mode.PR else Liveness.STRANDED)}
+    return {**lease, "liveness": str(stranded.liveness_of_silent_holder(text(lease, "mode")))}

@@ -13,7 +13,6 @@ from enforcer.daemon.control.server import Answer, Verb
 from enforcer.daemon.health.report import HealthReport
 from enforcer.daemon.reporting.descriptions import describe_lease
 from enforcer.health import peers, standby, stranded
-from enforcer.model.disks.resource import Mode
 from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, finding, rank, rank_findings, worst_severity
 from enforcer.model.lease import HeldLease, Liveness, NodeRecord
@@ -139,7 +138,7 @@ def _with_known_liveness(held: HeldLease, silent: Container[str]) -> HeldLease:
     """
     if held.liveness is not Liveness.LIVE or held.lease.holder.node not in silent:
         return held
-    return replace(held, liveness=Liveness.SILENT if held.lease.mode is Mode.PR else Liveness.STRANDED)
+    return replace(held, liveness=stranded.liveness_of_silent_holder(held.lease.mode))
 
 
 def _leases(leases: Iterable[HeldLease]) -> Answer:
