@@ -112,8 +112,8 @@ MARKS = {
     "F": "fenced",
     "!": "two nodes",
 }
-_JSON_MARKS = bytes.maketrans(b".:*", b"??#")  # as they were released
-_WITHOUT_DAEMON = bytes(ord(":" if chr(mark) in "=:" else ".") for mark in range(256))  # the lease outlasts it
+_JSON_GAPS = {".": b"?", "?": b"?", "*": b"#"}  # as they were released
+_WITHOUT_DAEMON = bytes.maketrans(b" =", b".:")  # a lease outlasts the daemon, and so does the doubt about its end
 _EVENT_MARKS = {"takeover": "T", "fenced": "F", "overlap": "!"}
 _RawEvent = tuple[float, str, str, str, str]  # an Event with its time in seconds, and the resource
 _Refusals = tuple[str, list[float], str, str]  # node, times, resource, mark
@@ -163,7 +163,7 @@ def build_timeline(
         scale = TimeScale([(since_s, until_s)])
     else:
         scale = TimeScale.spanning(_moments(histories.values(), gaps, until_s), since_s, until_s)
-    lanes = _Lanes(scale, gaps, _JSON_MARKS if for_json else None)
+    lanes = _Lanes(scale, gaps, for_json=for_json)
     for lun, history in histories.items():
         whole = lanes.by_node(history)
         found.luns.append(
@@ -345,11 +345,16 @@ def _lease(hold: LeasePeriod) -> TimelineLease:
     return TimelineLease(hold.resource, hold.node, mode, hold.token, since, certain, until, hold.ended)
 
 
-class _Lanes:
-    """Draws the lanes of a timeline. ``marks`` is a table that translates ``MARKS``."""
+def _gap_mark(gap: Gap) -> str:
+    return "*" if isinstance(gap, GateOutage) else "?" if isinstance(gap, LostRecords) else "."
 
-    def __init__(self, scale: TimeScale, gaps: list[Gap], marks: bytes | None) -> None:
-        self._scale, self._gaps, self._marks = scale, gaps, marks
+
+class _Lanes:
+    """Draws the lanes of a timeline."""
+
+    def __init__(self, scale: TimeScale, gaps: list[Gap], *, for_json: bool) -> None:
+        self._scale, self._for_json = scale, for_json
+        self._gaps = sorted(gaps, key=lambda gap: [*MARKS].index(_gap_mark(gap)))
 
     def by_node(self, history: _LunHistory) -> dict[str, str]:
         """Draw a lane for each node, in the order of ``MARKS``."""
@@ -361,8 +366,8 @@ class _Lanes:
             self._fill(lanes[hold.node], hold.begin_s, hold.sure_s, b"=")
         for gap in self._gaps:
             if lane := lanes.get(gap[0]):
-                if isinstance(gap, GateOutage | LostRecords):
-                    self._fill(lane, gap[1], gap[2], b"*" if isinstance(gap, GateOutage) else b"?")
+                if (mark := _gap_mark(gap)) != "." or self._for_json:
+                    self._fill(lane, gap[1], gap[2], _JSON_GAPS[mark] if self._for_json else mark.encode())
                 else:
                     steps = self._steps(gap[1], gap[2])
                     lane[steps] = lane[steps].translate(_WITHOUT_DAEMON)
@@ -375,7 +380,7 @@ class _Lanes:
         for kind, event in _EVENT_MARKS.items():
             for at_s, _, node, _, _ in (each for each in history.events if each[1] == kind):
                 lanes[node][step(at_s)] = ord(event)
-        return {node: lane.translate(self._marks).decode() for node, lane in lanes.items()}
+        return {node: lane.decode() for node, lane in lanes.items()}
 
     def by_resource(self, history: _LunHistory, whole: dict[str, str]) -> dict[str, dict[str, str]]:
         """Draw the lanes of each partition or volume. ``whole`` has those of the LUN."""

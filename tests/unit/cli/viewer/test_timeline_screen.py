@@ -124,3 +124,17 @@ def test_the_summary_counts_each_kind_of_alarm_in_words(tmp_path, kind):
         assert re.search(r"!! Alarms: 1 [a-z -]+\.", shown := enforcer("audit", "summary", *form, *log).out)
         assert f"{kind}: 1" not in shown
     assert answer("audit", "summary", *log)["alarms"] == {kind: 1}
+
+
+def test_a_lease_that_may_have_lasted_is_not_drawn_as_ended_while_no_daemon_ran(tmp_path):
+    refusal = after(PERMIT, 90, effect="refuse", token=0, node="node-2", boot_id="2", seq=1)
+    other = "--file", log_of([refusal], tmp_path / "other")
+    log = logged(tmp_path, PERMIT, after(START, 30, kind="stop"))
+    assert re.fullmatch(r"=+-+", lanes(timeline(*log, *other))[0])
+    assert answer("audit", "timeline", *log, *other)["luns"][0]["lanes"]["node-1"].endswith("???")
+
+
+def test_lost_records_do_not_hide_that_there_was_no_gate(tmp_path):
+    notes = {30: "detach", 40: "reload", 60: "gap", 90: "reload"}
+    log = logged(tmp_path, PERMIT, *(after(START, at_s, kind=kind) for at_s, kind in notes.items()))
+    assert re.fullmatch(r"=-+\*+", lanes(timeline(*log))[0])
