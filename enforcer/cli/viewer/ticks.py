@@ -23,15 +23,24 @@ _STEPS_MONTHS = (1, 2, 3, 6, *(12 * x * 10**power for power in range(4) for x in
 _A_MONDAY = datetime(2001, 1, 1)
 
 
+def axis_ends(scale: TimeScale) -> tuple[str, str]:
+    """Format the times of both ends of an axis, with their years if those differ."""
+    form = "%m-%d %T" if _same(scale.since_s, scale.until_s, "%Y") else "%F %T"
+    return format_time(format_seconds(scale.since_s), form), format_time(format_seconds(scale.until_s), form)
+
+
+def _same(one_s: float, other_s: float, form: str) -> bool:
+    return format_time(format_seconds(one_s), form) == format_time(format_seconds(other_s), form)
+
+
 def axis_ticks(scale: TimeScale) -> list[Tick]:
     """List the ticks of an axis. After a fold, one says where the time goes on, and the round ones are minor."""
     if len(scale.stretches) == 1:
         return ticks(scale.since_s, scale.until_s)
     found: list[Tick] = []
     for (before_s, _), (from_s, _) in pairwise(scale.stretches):
-        before, now = format_seconds(before_s), format_seconds(from_s)
-        same_day = format_time(before, "%F") == format_time(now, "%F")
-        found.append(Tick(scale.step(from_s) / STEPS, format_time(now, "%H:%M:%S" if same_day else "%m-%d %H:%M")))
+        form = "%T" if _same(before_s, from_s, "%F") else "%m-%d %H:%M" if _same(before_s, from_s, "%Y") else "%F %H:%M"
+        found.append(Tick(scale.step(from_s) / STEPS, format_time(format_seconds(from_s), form)))
     for from_s, to_s in scale.stretches:
         for each in (x for x in ticks(from_s, to_s) if not x.minor):
             at = scale.step(from_s + each.at * (to_s - from_s)) / STEPS

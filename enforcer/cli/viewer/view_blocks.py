@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING
 
 from enforcer.audit.history.fencings import FENCED, Fencing
 from enforcer.audit.history.holds import LeaseEnd
-from enforcer.audit.history.scan import format_seconds
 from enforcer.audit.history.timeline import MARKS
 from enforcer.audit.sentence import localize_times
 from enforcer.cli.viewer.columns import short_boot_ids
 from enforcer.cli.viewer.page_model import Block, Grid, IndexTable, Lanes, Legend, Paragraph, counted, format_time
-from enforcer.cli.viewer.ticks import axis_ticks
+from enforcer.cli.viewer.ticks import axis_ends, axis_ticks
 from enforcer.cli.views.record_text import milliseconds
 from enforcer.frontend import advice
 
@@ -174,7 +173,7 @@ def timeline_blocks(
         yield IndexTable(("LUN", "leases", "refused", "would refuse", "two nodes"), rows)
     if shown:
         yield Legend()
-    since, until = (format_time(format_seconds(each)) for each in (scale.since_s, scale.until_s))
+    since, until = axis_ends(scale)
     ticks = axis_ticks(scale)
     for row, each in enumerate(shown):
         counts = f"{counted(each.lease_count, 'lease')}, {counted(each.refusals, 'refusal')}"

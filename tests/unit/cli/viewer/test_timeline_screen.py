@@ -138,3 +138,10 @@ def test_lost_records_do_not_hide_that_there_was_no_gate(tmp_path):
     notes = {30: "detach", 40: "reload", 60: "gap", 90: "reload"}
     log = logged(tmp_path, PERMIT, *(after(START, at_s, kind=kind) for at_s, kind in notes.items()))
     assert re.fullmatch(r"=-+\*+", lanes(timeline(*log))[0])
+
+
+def test_an_axis_that_spans_two_years_names_them(tmp_path):
+    burst = [after(PERMIT, 365 * 24 * HOUR + number, effect="refuse", token=0) for number in range(2)]
+    shown = timeline(*logged(tmp_path, PERMIT, *burst))
+    since, until = (format_time(each["time"], "%F %T") for each in (PERMIT, burst[-1]))
+    assert re.search(rf"(?m)^ +{since} +{until}$", shown) and f"^{until[:10]}" in shown
