@@ -46,7 +46,8 @@ _MARKS = {
 _ORDER = "".join(MARKS)
 _NUMBER = re.compile(r"[0-9][0-9,.]*")
 _BAR = 16  # cells
-_LANE_NAME = 32  # cells
+_LANE_NAME = 32  # cells at most
+_LANE = 24  # cells that a lane keeps, with its frame, on a narrow screen
 #: What the names in a column are names of, by its header.
 _NAMES_OF = {
     **dict.fromkeys(("node", "holder", "logged by"), "node"),
@@ -87,7 +88,8 @@ def draw(blocks: Sequence[Block], output: Output) -> None:
     """Draw the blocks, with an empty line before each title, heading and table."""
     width, spaced, short = output.console.width, True, _ScreenNames(blocks)
     charts = [block for block in blocks if isinstance(block, Lanes)]
-    names = _lane_names(charts, short)  # all of one width, so that a column is the same time in each LUN
+    # All are of one width, so that a column is the same time in each LUN.
+    names = _lane_names(charts, short, max(8, min(_LANE_NAME, width - _LANE)))
     indent = max(map(width_of, names.values()), default=0)
     space = max(10, min(STEPS, width - indent - 3))
     for block in blocks:
@@ -167,17 +169,17 @@ def _legend(drawn: Container[str], width: int) -> list[Text]:
     return lines
 
 
-def _lane_names(charts: Sequence[Lanes], short: _ScreenNames) -> dict[str, str]:
+def _lane_names(charts: Sequence[Lanes], short: _ScreenNames, width: int) -> dict[str, str]:
     """Return what to show for the name of each lane: a node, perhaps after a partition or volume."""
     split = {
         name: [for_terminal(each, PATH_LIMIT) for each in name.rpartition(" ")[::2]]
         for chart in charts
         for name in chart.lanes
     }
-    if any(width_of(" ".join(each).strip()) > _LANE_NAME for each in split.values()):
+    if any(width_of(" ".join(each).strip()) > width for each in split.values()):
         widest = max(width_of(part) for part, _ in split.values())
-        nodes = short.within("node", max(_LANE_NAME - 1 - widest, _LANE_NAME // 2))
-        parts = short.within("device", _LANE_NAME - 1 - max(width_of(nodes[node]) for _, node in split.values()))
+        nodes = short.within("node", max(width - 1 - widest, width // 2))
+        parts = short.within("device", width - 1 - max(width_of(nodes[node]) for _, node in split.values()))
         split = {name: [parts[part], nodes[node]] for name, (part, node) in split.items()}
     return {name: " ".join(filter(None, each)) for name, each in split.items()}
 
@@ -196,16 +198,21 @@ def _lanes(lanes: Lanes, names: Mapping[str, str], indent: int, space: int) -> I
 
 def _axis(lanes: Lanes, indent: int, space: int) -> Iterator[Text]:
     """Draw the times of both ends, and the ticks that fit. Those of a folded axis get lines of their own."""
-    ends = lanes.since + lanes.until.rjust(space + 2 - len(lanes.since))
-    lines = [] if lanes.folded else [ends]
+    if len(lanes.since) + len(lanes.until) < space + 2:
+        ends = [lanes.since + lanes.until.rjust(space + 2 - len(lanes.since))]
+    else:
+        ends = [lanes.since.ljust(space + 2), lanes.until.rjust(space + 2)]
+    lines = [] if lanes.folded else ends
     for tick in sorted(lanes.ticks, key=lambda each: each.minor):
         at, label = 1 + min(int(tick.at * space), space - 1), f"^{tick.label}"
         if at + len(label) > space + 2:
-            at, label = max(0, at - len(tick.label)), f"{tick.label}^"
+            at, label = at - len(tick.label), f"{tick.label}^"
+        if at < 0:  # the label fits on neither side, and its pointer must not move
+            continue
         free = [n for n, line in enumerate(lines) if not line[max(0, at - 1) : at + len(label) + 1].strip()]
         if not free and lanes.folded and not tick.minor:
             free = [len(lines)]
             lines.append(" " * (space + 2))
         for n in free[:1]:
             lines[n] = lines[n][:at] + label + lines[n][at + len(label) :]
-    yield from (cell(" " * (indent + 1) + line.rstrip(), "dim") for line in lines + [ends] * lanes.folded)
+    yield from (cell(" " * (indent + 1) + line.rstrip(), "dim") for line in lines + ends * lanes.folded)

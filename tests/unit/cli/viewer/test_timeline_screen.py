@@ -145,3 +145,15 @@ def test_an_axis_that_spans_two_years_names_them(tmp_path):
     shown = timeline(*logged(tmp_path, PERMIT, *burst))
     since, until = (format_time(each["time"], "%F %T") for each in (PERMIT, burst[-1]))
     assert re.search(rf"(?m)^ +{since} +{until}$", shown) and f"^{until[:10]}" in shown
+
+
+@pytest.mark.parametrize("width", [40, 50, 60, 80])
+def test_long_names_on_a_narrow_screen_wrap_no_lane_and_no_time(tmp_path, monkeypatch, width):
+    monkeypatch.setenv("COLUMNS", str(width))
+    name = "db-prod-{}-of-the-long-cluster.fra1.example.com".format
+    uses = [after(PERMIT, 24 * HOUR * day, node=name(day), boot_id=str(day), seq=1) for day in range(3)]
+    shown = timeline("--file", log_of(uses, tmp_path / "log"))
+    assert len({*re.findall(r"(?m)^(.*) \|.{20,}\|$", shown)}) == 3
+    axis = shown.rpartition("|\n")[2].partition("\n\n")[0]
+    assert all(line.startswith(" ") for line in axis.splitlines())
+    assert all(re.search(rf" {format_time(uses[at]['time'])}(\s|$)", axis) for at in (0, -1))
