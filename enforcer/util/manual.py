@@ -16,6 +16,7 @@ def _find_manual() -> str:
     while top:
         places.append(f"{top}/share/doc/mount-enforcer")
         top = top.rpartition("/")[0]
+    places.append("/usr/share/doc/mount-enforcer")  # "make install" keeps only this copy
     return next((f"{place}/docs" for place in places if os.access(f"{place}/docs/findings.md", os.F_OK)), "")
 
 

@@ -117,6 +117,10 @@ def test_nothing_below_destdir_names_where_it_was_built(staged: Path) -> None:
         assert bytes(staged.parent) not in held, path
 
 
+def test_make_install_leaves_one_copy_of_the_manual(staged: Path) -> None:
+    assert [*staged.rglob("findings.md")] == [staged / "usr/share/doc/mount-enforcer/docs/findings.md"]
+
+
 def test_a_second_setup_keeps_what_the_administrator_has_written(staged: Path, tmp_path: Path) -> None:
     shutil.copytree(staged / "etc", tmp_path / "etc")
     (tmp_path / "etc/enforcer/enforcer.toml").write_text("# mine\n")

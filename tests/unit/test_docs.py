@@ -6,8 +6,6 @@ from __future__ import annotations
 import ast
 import os
 import re
-import runpy
-import shutil
 import subprocess
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
@@ -109,20 +107,19 @@ def test_messages_name_a_page_only_by_its_installed_path() -> None:
         ("usr/lib/python3/dist-packages", "usr"),
         ("usr/lib/mount-enforcer/lib/python3/site-packages", "usr"),
         ("opt/mount-enforcer-chart/0.7.0-1/lib/python3/dist-packages", "opt/mount-enforcer-chart/0.7.0-1"),
+        ("opt/mount-enforcer/lib/python3.11/site-packages", "usr"),
+        ("root/.local/lib/python3.11/site-packages", "root/.local"),
         ("usr/lib/python3/dist-packages", ""),
     ],
-    ids=["deb", "rpm", "chart", "documents left out"],
+    ids=["deb", "rpm", "chart", "make install", "pip --user", "documents left out"],
 )
-def test_a_hint_names_the_manual_of_its_own_installation(modules: str, prefix: str, tmp_path: Path) -> None:
-    copy = tmp_path / modules / "enforcer/util/manual.py"
-    copy.parent.mkdir(parents=True)
-    shutil.copy(manual.__file__, copy)
-    page = tmp_path / prefix / "share/doc/mount-enforcer/docs/findings.md"
-    if prefix:
-        page.parent.mkdir(parents=True)
-        page.touch()
-    named = runpy.run_path(str(copy))["manual_page"]("findings")
-    assert named == (str(page) if prefix else "docs/findings.md of the sources")
+def test_a_hint_names_the_manual_of_its_own_installation(modules: str, prefix: str, monkeypatch) -> None:
+    page = f"/{prefix}/share/doc/mount-enforcer/docs/findings.md" if prefix else ""
+    module = {"__file__": f"/{modules}/enforcer/util/manual.py"}
+    with monkeypatch.context() as node:
+        node.setattr("os.access", lambda path, _: path == page)
+        exec(Path(manual.__file__).read_text(), module)
+    assert module["manual_page"]("findings") == (page or "docs/findings.md of the sources")
 
 
 def test_each_alert_links_to_its_entry() -> None:

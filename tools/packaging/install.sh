@@ -44,6 +44,9 @@ if ! "$place/bin/python" -m pip --version > /dev/null 2>&1; then
     "$PYTHON" -m venv "$place"
 fi
 "$place/bin/python" -m pip -q install ${root:+--no-compile} --disable-pip-version-check --upgrade --force-reinstall "$wheel"
+# The wheel's manual would be a second one, and the alerts link to that in /usr/share/doc.
+rm -rf "$place/share/doc/mount-enforcer"
+rmdir "$place/share/doc" "$place/share" 2> /dev/null || true
 DESTDIR="$root" "$here/tools/packaging/install-docs.sh"
 if [ -z "$root" ]; then
     exec "$place/bin/python" -I -m enforcer.cli.main setup
