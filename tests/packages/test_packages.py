@@ -71,6 +71,7 @@ def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources
     assert named and [words for words in named if not leads_somewhere(words, manual)] == []
     for name in ("monitoring/alerts.yml", "monitoring/output.schema.json", "../policy/schema.json"):
         assert (manual / name).is_file()
+    assert {each.suffix for each in manual.glob("pictures/*")} == {".html", ".svg"}
 
 
 def test_the_settings_are_edited_as_well_with_the_oldest_tomlkit_that_the_packages_take(tmp_path: Path) -> None:
