@@ -181,3 +181,10 @@ def test_the_functions_by_which_the_architecture_page_follows_a_mount_are_in_the
             if not re.search(rf"^(?:int BPF_PROG\(|static .+[ *]|int | *(?:async )?def ){function}[(,]", source, re.M):
                 missing.append(f"{name}: {function}")
     assert rows and missing == []
+
+
+def test_the_readme_installs_with_the_commands_that_guests_type_from_getting_started() -> None:
+    shown = (ROOT / "README.md").read_text().partition("## Install")[2].split("```")[1].removeprefix("sh")
+    page = (ROOT / "docs/getting-started.md").read_text().replace("\\\n", "")
+    typed = re.findall(r"^ +\S*# (.+)", page, re.MULTILINE)[:3]
+    assert shown.replace("\\\n", "").split() == " ".join(typed).split()
