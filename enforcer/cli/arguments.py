@@ -37,6 +37,10 @@ _GROUPS = {  # in the order of the help text
 class _TopParser(Parser):
     """Lists the verbs by task, which argparse cannot do."""
 
+    def format_usage(self) -> str:
+        """Add where the verbs are listed, because an error shows only this."""
+        return f"{super().format_usage()}begin with: enforcer status; all verbs: enforcer --help\n"
+
     def format_help(self) -> str:
         """Insert the groups below the line ``VERB``."""
         from textwrap import wrap

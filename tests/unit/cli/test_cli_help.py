@@ -23,3 +23,10 @@ def test_the_help_fits_the_terminal_and_cuts_no_summary(columns: int, monkeypatc
     text = parser().format_help()
     assert max(map(len, text.splitlines())) <= columns
     assert [name for name, (summary, _, _) in VERBS.items() if f"{name} {summary}" not in " ".join(text.split())] == []
+
+
+def test_the_bare_command_says_where_to_begin(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        parser().parse_args([])
+    said = capsys.readouterr().err
+    assert "enforcer status" in said and "enforcer --help" in said
