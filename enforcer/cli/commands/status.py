@@ -15,6 +15,7 @@ from enforcer.frontend.control_client import ControlClient
 from enforcer.frontend.output import Output
 from enforcer.util.errors import EnforcerError, Exit, NotRunning
 from enforcer.util.json_fields import mapping, mappings
+from enforcer.util.manual import manual_page
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
@@ -40,9 +41,11 @@ def run(options: Namespace, output: Output) -> int:
         return _run_as_plugin(options, output, cluster=cluster)
     try:
         data = _ask(options, cluster=cluster)
-    except NotRunning:
+    except NotRunning as error:
         if not options.json:
             _print_without_daemon(output)
+        if _awaits_set_up(str(options.socket)):
+            error.hint = f"set this node up: {manual_page('getting-started')}"
         raise
     if options.json:
         output.json({"schema": 1, **data})
@@ -87,6 +90,25 @@ def _print_without_daemon(output: Output) -> None:
     output.line(str(first), flush=True)
     if disks := headline.detached_disks(first):
         output.line(f"! {disks}", flush=True)
+
+
+def _awaits_set_up(socket: str) -> bool:
+    """Return True if the node of this socket has no gate and no policy of its own.
+
+    To start its daemon would protect nothing.
+    """
+    from pathlib import Path
+
+    from enforcer import settings
+    from enforcer.linux.switch import start_advice
+
+    try:
+        paths = settings.paths_for_repair()
+        if Path(socket).parent != Path(paths.run_dir) or Path(paths.bpffs).exists() or start_advice(usual=""):
+            return False
+        return not any(any(Path(each).iterdir()) for each in paths.policy_dirs[-1:])
+    except (OSError, EnforcerError):
+        return False
 
 
 def _run_as_plugin(options: Namespace, output: Output, *, cluster: bool) -> _PluginStatus:

@@ -8,9 +8,11 @@ import os
 import pytest
 from lab_day import enforcer
 
+from enforcer import settings
 from enforcer.cli.setup import daemon_start
 from enforcer.daemon.control import server
 from enforcer.linux import switch
+from enforcer.settings.sections import PathSettings
 from enforcer.util.errors import EnforcerError, FencingHint, PrerequisiteMissing
 
 
@@ -72,3 +74,13 @@ def test_a_test_of_reservations_advises_only_a_setting_that_is_missing(tmp_path,
     daemon.replies["reservation-test"] = {"lun": lun, "fit": True, "persists": True}
     said = enforcer("--socket", daemon.path, "reservation", "test", lun)
     assert said.code == 0 and ("add this" in said.out) == advised
+
+
+def test_status_sends_a_node_without_a_policy_to_set_up_and_not_to_systemctl(tmp_path, monkeypatch):
+    paths = PathSettings(run_dir=str(tmp_path), bpffs=str(tmp_path / "pins"), policy_dirs=(str(tmp_path),))
+    monkeypatch.setattr(settings, "paths_for_repair", lambda: paths)
+    words = ("--socket", str(tmp_path / "control.sock"), "status")
+    said = enforcer(*words)
+    assert said.code == 7 and "getting-started.md" in said.err and "systemctl" not in said.err
+    (tmp_path / "10-site.toml").touch()
+    assert "hint: systemctl start enforcerd" in enforcer(*words).err
