@@ -62,13 +62,17 @@ class NarrowTable:
 
 
 class _WrappedText:
-    """A text that is wrapped only at blanks."""
+    """A text that is wrapped only at blanks. A finding or an indented line goes on below its first word."""
 
     def __init__(self, text: Text) -> None:
         self._text = text
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        return segments(_wrap(self._text.split(" "), options.max_width), console)
+        plain = self._text.plain
+        lead = len(plain) - len(plain.removeprefix("! ").lstrip(" "))
+        first, *others = _wrap(self._text[lead:].split(" "), options.max_width - lead)
+        below = (Text(" " * min(lead, max(0, options.max_width - line.cell_len))) + line for line in others)
+        return segments([Text.assemble(self._text[:lead], first), *below], console)
 
 
 def draw(output: Output, renderables: Iterable[RenderableType]) -> None:

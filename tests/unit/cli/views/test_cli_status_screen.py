@@ -113,3 +113,18 @@ def test_a_shared_lease_without_a_guarantee_is_not_said_to_become_free_by_itself
     section = takeover_section(MagicMock(), leases, promises, MagicMock(is_enabled=False))
     (sentence,) = if_lost.sentences(status("etcd", lost=CUTS, **section))
     assert ("fences itself" in sentence) == by_itself
+
+
+def test_a_long_finding_and_its_remedy_go_on_indented(daemon, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    message = "node-1 has no session, and may write unasked to wwn-0x5000c50015ea71ac"
+    remedy = "start enforcerd there; or, if it has left these disks for good, here: enforcer node retire node-1"
+    found = finding("peer-silent", "node-1").as_json() | {"message": message, "remedy": remedy}
+    daemon.replies = {"status": status("etcd", findings=[found]), "who": WHO}
+    assert main(["status", "--socket", str(daemon.path)]) == 0
+    assert capsys.readouterr().out.splitlines()[1:5] == [
+        f"! {message}",
+        "  [peer-silent]",
+        "  remedy: start enforcerd there; or, if it has left these disks for good, here:",
+        "  enforcer node retire node-1",
+    ]
