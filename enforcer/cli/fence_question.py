@@ -26,7 +26,8 @@ def ask(client: ControlClient, node: str, boot_id: str, output: Output) -> None:
         _describe_last_contact(client, node, boot_id),
     ):
         output.line(line)
-    output.line(f"If {name} still writes, or is only paused, this destroys the filesystems on these devices.")
+    output.line(f"If {name} still writes, or is only paused,")
+    output.line("this destroys the filesystems on these devices.")
     if not output.confirm(f"Have you seen that {name} is off or cut off from the storage?"):
         raise EnforcerError("nothing was confirmed")
 
