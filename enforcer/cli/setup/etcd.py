@@ -142,6 +142,9 @@ def run(options: Namespace, output: Output, node: EtcdSetupHost | None = None) -
         output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done, **ending})
     else:
         output.line(for_terminal(_describe_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))
+        if plan.has_changes and plan.members is None and not options.dry_run:
+            output.line("On the other nodes, run this without --new.")
+            output.line("A disk counts as shared once two nodes that see it have joined.")
         for line in () if options.dry_run else protection_plan.last_lines(plan.protected.policy, plan.config, status):
             output.line(line)
     return Exit.OK
@@ -350,5 +353,5 @@ def _describe_outcome(plan: _EtcdPlan, rebuilt: Sequence[str], *, dry_run: bool)
     if dry_run:
         return f"{name} would {'join' if plan.members else 'create'} the cluster {cluster}. Nothing was changed."
     if plan.members is None:
-        return f"{name} has created the cluster {cluster}. On the other nodes, run this without --new."
+        return f"{name} has created the cluster {cluster}."
     return f"{name} has joined the cluster {cluster}."

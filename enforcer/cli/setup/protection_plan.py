@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+import textwrap
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -158,7 +159,8 @@ def last_lines(policy: Policy, config: Settings, status: Mapping[str, object]) -
 
     ``status`` is the daemon's.
     """
-    return _why_not_enforcing(policy, status) or "It enforces its policy.", _describe_takeover(config)
+    takeover = textwrap.fill(_describe_takeover(config), 80, break_on_hyphens=False)
+    return _why_not_enforcing(policy, status) or "It enforces its policy.", takeover
 
 
 def as_json(policy: Policy, config: Settings, status: Mapping[str, object]) -> dict[str, object]:

@@ -188,7 +188,10 @@ def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(
     assert one.file.read_text().startswith("# The site's own comment.\n") and one.store().renew_s == 0.6
     policy = parse.load([one.policy])
     assert (policy.rules, policy.defaults.multi_attached) == ((), "lease")
-    assert said.splitlines()[-1].startswith("A dead node's disks become free only when it has booted again")
+    ending = said[said.index("node-1 has created") :].splitlines()
+    assert max(map(len, ending)) <= 80 and any("shared once two nodes" in line for line in ending)
+    assert ending[-2].startswith("A dead node's disks become free only when it has booted again")
+    assert ending[-1].endswith(": enforcer fence confirm NODE")
     assert "has a policy that enforces" in one.refusal(*join, "--audit")
     before = one.files()
     assert not one.changes(*join, "--new") and not one.changes(*join, "--dry-run")

@@ -126,7 +126,7 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
     ]
     assert (one.root / OPTIONS).read_text() == DEBIAN.replace('"-w 0"', '"-w 1"')
     assert parse.load([one.policy]).defaults.multi_attached == "lease"
-    assert after.splitlines()[-1].startswith("A dead node's disks become free when another node needs them")
+    assert "\nA dead node's disks become free when another node needs them" in after
     made = first_token(disk)
     assert two.set_up(2, "--yes").code == Exit.OK
     for host_id, node in enumerate((one, two), 1):
