@@ -8,6 +8,7 @@ followed. Columns only grow, and then the header is shown again.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 
 from rich.cells import set_cell_size
 from rich.segment import Segment, Segments
@@ -89,13 +90,22 @@ class AuditTable:
             self._widths = [each + 1 for each in self._widths]  # there is room for wider gaps
         if before != self._widths:
             yield from (Segment(" ".join(self._cells(self._names)).rstrip(), _BOLD), Segment.line())
-        for record, row in zip(records, rows, strict=True):
+        for _, alike in groupby(zip(records, rows, strict=True), key=lambda pair: self._group_of(pair[0])):
+            (record, row), *repeats = alike
             at = to_local_time(record.when)
             if at and (day := f"{at:%A, %Y-%m-%d}") != self._day:
                 self._day = day
                 yield from (Segment(f"-- {day} --", _DIM), Segment.line())
             yield from self._request(record, row) if record.effect else self._note(record, row)
             yield Segment.line()
+            if repeats:
+                yield from (Segment(f"{_INDENT}and {len(repeats)} more, which --wide lists", _DIM), Segment.line())
+
+    def _group_of(self, record: AuditRecord) -> object:
+        """Return a key that only the equal notes of a self-test share. Each set-up writes a screenful of them."""
+        if record.kind == "selftest" and self._width is not None:
+            return record.node, COLUMNS["why"](record)
+        return object()
 
     def _shorten(self, name: str, records: Sequence[AuditRecord], rows: list[list[str]], columns: ColumnWidths) -> None:
         """Shorten the names in one column of the rows, and settle its width."""

@@ -40,6 +40,16 @@ def test_the_audit_table_fits_the_terminal(width: int) -> None:
     assert all(len(line) <= max(width, 80) for line in text.splitlines())
 
 
+def test_the_notes_of_a_self_test_take_one_row_unless_the_table_is_wide() -> None:
+    def notes(kind: str) -> list[AuditRecord]:
+        return [AuditRecord.from_json({"time": "2027-01-09T17:04:11Z", "kind": kind, "reason": "refused"})] * 21
+
+    text = drawn(table(notes("selftest") + notes("hold"), 80))
+    assert (text.count("selftest: refused"), text.count("hold: refused")) == (1, 21) and "and 20 more" in text
+    wide = AuditTable(default_columns(80, nodes=False), None).render(notes("selftest"))
+    assert drawn(wide).count("selftest: refused") == 21
+
+
 def test_the_cluster_manager_has_a_line_where_there_is_one() -> None:
     line = "pacemaker: quorate (3 of 3 votes)"
     assert line in drawn(*status_lines(STATUS)) and line in drawn(*who_tables.render(WHO))
