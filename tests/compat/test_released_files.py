@@ -84,7 +84,6 @@ CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a released text, to
     ("it is silent, and nothing proves that it no longer writes", "it is gone but may still write", ONE_NAME),
     ("gone but not proven silent", "gone but may still write", ONE_NAME),
     ("it is silent, and its reservation", "it is gone, and its reservation", ONE_NAME),
-    ("foreseen); a holder that cuts itself off is taken over within 47.0 s", "foreseen)", "this node cuts nothing"),
     ('; if that was a hand-over, wait = "10s" in the rule lets the caller wait for it', "", "it waits by default"),
     ("0 records lost: the line", "the line", "a torn line may have held a record"),
     ("0 records were lost", "a line is damaged", "a torn line may have held a record"),
@@ -93,6 +92,7 @@ CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a released text, to
     ("what its rule wants done before is not done", "its rule's preparation steps are not done", ORDINARY),
     ("see what its rule has done before a mount", "check its rule's preparation steps", ORDINARY),
     ("its rules were not held against disks, for", "rules not checked against disks:", ORDINARY),
+    ("over from node-2 (lost)", "over from node-2 (lost), perhaps earlier: its own log was not read", "unproven"),
     ("this machine has none but its own", "this machine has only system disks", ORDINARY),
 )
 TORN = "enforcer: Not read: {}:2: the line is damaged"  # on standard error; the released versions kept it quiet
@@ -130,14 +130,6 @@ def corrected(answer: object, version: Version) -> object:
         for old, new, _why in (*(CORRECTED if version is V0_1 else ()), *CORRECTED_SINCE_0_2):
             answer = answer.replace(old, new)
     return answer
-
-
-def run_as_before(version: Version, command: str) -> dict:
-    """Run a command. The text of ``status`` has gained a first line and one on pins, and its counters an option."""
-    if not command.endswith(" status"):
-        return version.program.run(command)
-    said = version.program.run(f"{command} --counters")
-    return said | {"out": [line for line in said["out"][1:] if "not pinned" not in line]}
 
 
 @each("name", lambda version: version.program.POLICIES)
@@ -190,7 +182,9 @@ def test_the_table_shows_the_events_that_it_showed() -> None:
 @each("command", lambda version: (command for command in version.answers["commands"] if command != TABLE))
 def test_a_command_answers_as_it_did(version: Version, command: str) -> None:
     before = corrected(version.answers["commands"][command], version)
-    now = run_as_before(version, command)
+    now = version.program.run(command)
+    if command.endswith(" status"):
+        del now["out"][0]  # the verdict, which 0.1.0 lacked
     if "out" in now:
         now["out"] = [line for line in now["out"] if line != TORN.format(version.program.LOG)]
     assert still(now, before) == before
@@ -216,7 +210,7 @@ def test_a_command_understands_the_released_daemon(version: Version, command: st
 
         daemon = threading.Thread(target=answer, daemon=True)
         daemon.start()
-        said = run_as_before(version, f"--socket {tmp_path}/control.sock {command}")
+        said = version.program.run(f"--socket {tmp_path}/control.sock {command}")
         daemon.join(LONG_S)
     if command == "metrics --json":  # each new code of a finding is one more series
         codes = {each["labels"].get("code") for each in before["said"]["json"][0]["samples"]}

@@ -317,6 +317,8 @@ def _events(sightings: LeaseSightings, held: list[LeasePeriod], since_s: float) 
         for key in [key for key, each in left.items() if excludes(each, hold)] if left else ():
             before = left.pop(key)
             text = f"took {hold.resource} over from {before.node} ({before.ended})"
+            if (hold.node, hold.boot_id) not in sightings.boots:  # it may have had an earlier lease that nobody saw
+                text += ", perhaps earlier: its own log was not read"
             yield hold.begin_s, "takeover", hold.node, text, hold.resource
         if hold.ended in (LeaseEnd.FENCED, LeaseEnd.LOST, LeaseEnd.REBOOTED, LeaseEnd.STRANDED):
             left[hold.resource, hold.node] = hold

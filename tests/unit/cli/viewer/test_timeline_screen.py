@@ -157,3 +157,14 @@ def test_long_names_on_a_narrow_screen_wrap_no_lane_and_no_time(tmp_path, monkey
     axis = shown.rpartition("|\n")[2].partition("\n\n")[0]
     assert all(line.startswith(" ") for line in axis.splitlines())
     assert all(re.search(rf" {format_time(uses[at]['time'])}(\s|$)", axis) for at in (0, -1))
+
+
+def test_the_time_of_a_takeover_is_given_as_certain_only_with_the_log_of_the_node_that_took_over(tmp_path):
+    refusal = next(x for x in records(ONE) if x.get("effect") == "refuse" and (x.get("holder") or {}).get("token"))
+    holder = refusal["holder"] | {"resource": PERMIT["device"]["resources"][0], "since": later(PERMIT["time"], 500)}
+    rebooted = {"boot_id": "b" * 36}
+    own = PERMIT, after(START, 400, **rebooted), after(refusal, 600, holder=holder, **rebooted)
+    shown = " ".join(timeline(*logged(tmp_path, *own)).split())
+    assert "over from node-1 (rebooted), perhaps earlier: its own log was not read" in shown
+    both = " ".join(timeline(*BOTH).split())
+    assert "over from node-2 (fenced)" in both and "perhaps earlier" not in both
