@@ -109,4 +109,4 @@ def on(parser: Parser) -> None:
 def _switch(parser: Parser, state: str) -> None:
     parser.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
     parser.add_argument("--json", action="store_true", help="print JSON")
-    parser.set_defaults(verb="_switch", state=state)
+    parser.set_defaults(verb="switch", state=state)

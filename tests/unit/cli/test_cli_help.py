@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 
 import pytest
@@ -30,3 +31,11 @@ def test_the_bare_command_says_where_to_begin(capsys: pytest.CaptureFixture[str]
         parser().parse_args([])
     said = capsys.readouterr().err
     assert "enforcer status" in said and "enforcer --help" in said
+
+
+@pytest.mark.parametrize("verb", VERBS)
+def test_every_verb_leads_to_a_module_that_runs_it(verb):
+    """The module is named by a string, which no type checker follows."""
+    (verbs,) = (each for each in parser(verb)._actions if each.dest == "verb")
+    name = verbs.choices[verb].get_default("verb") or verb
+    assert callable(importlib.import_module(f"enforcer.cli.commands.{name}").run)
