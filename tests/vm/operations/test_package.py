@@ -146,10 +146,13 @@ def test_removing_ends_enforcement_and_purging_leaves_only_the_policy(site: Site
     assert left == "/etc/enforcer/policy.d/10-site.toml"
 
 
-def test_the_wheel_enforces_after_setup(site: Site) -> None:
-    wheel = server.bring_own_wheel(site.node)
-    pip = "/opt/e/bin/python $(ls /usr/share/python-wheels/pip-*)/pip"
-    site.sh(f"python3 -m venv --without-pip /opt/e && {pip} install --no-compile {wheel} && /opt/e/bin/enforcer setup")
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_an_installation_by_pip_enforces_after_setup(site: Site, source: str) -> None:
+    wheel = {"wheel": server.bring_own_wheel, "git": server.bring_wheel_from_git}[source](site.node)
+    venv = f"/opt/{source}"
+    pip = f"{venv}/bin/python $(ls /usr/share/python-wheels/pip-*)/pip"
+    site.sh(f"python3 -m venv --without-pip {venv} && {pip} install --no-compile {wheel} && {venv}/bin/enforcer setup")
     site.configure()
-    site.sh(f"systemctl start enforcerd && systemctl start /srv/db && {WRITE}")
+    site.sh(f"systemctl restart enforcer-keeper enforcerd && systemctl start /srv/db && {WRITE}")
+    assert venv in site.sh("cat /proc/$(systemctl show -P MainPID enforcerd)/cmdline")
     assert site.refuses() and len(site.leases()) == 1

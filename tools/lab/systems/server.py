@@ -84,7 +84,7 @@ def connect(node: Debian) -> None:
     node.run("systemctl enable --now systemd-networkd", 300, check=True)
 
 
-def bring_wheel(node: Debian, sources: Path) -> str:
+def bring_wheel(node: Debian, sources: Path | str) -> str:
     """Build a wheel here, where that takes seconds. Returns its path in the guest."""
     with tempfile.TemporaryDirectory() as place:
         subprocess.run([sys.executable, "-m", "pip", "-q", "wheel", sources, "--no-deps", "-w", place], check=True)
@@ -98,6 +98,15 @@ def bring_own_wheel(node: Debian) -> str:
     with tempfile.TemporaryDirectory() as place:
         subprocess.run(["tar", "-xzC", place], input=debian.packed_checkout(), check=True)
         return bring_wheel(node, Path(place))
+
+
+def bring_wheel_from_git(node: Debian) -> str:
+    """Let pip build the wheel from the URL of a repository, as it does to install that. A guest has no clang."""
+    commit = "git init -q; git add .; git -c user.name=t -c user.email=t@example.org commit -qm all"
+    with tempfile.TemporaryDirectory() as place:
+        subprocess.run(["tar", "-xzC", place], input=debian.packed_checkout(), check=True)
+        subprocess.run(["sh", "-ec", commit], cwd=place, check=True)
+        return bring_wheel(node, f"git+file://{place}")
 
 
 def install(node: Debian) -> None:
