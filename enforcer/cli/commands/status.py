@@ -106,7 +106,8 @@ def _awaits_set_up(socket: str) -> bool:
         paths = settings.paths_for_repair()
         if Path(socket).parent != Path(paths.run_dir) or Path(paths.bpffs).exists() or start_advice(usual=""):
             return False
-        return not any(any(Path(each).iterdir()) for each in paths.policy_dirs[-1:])
+        own = map(Path, paths.policy_dirs[-1:])  # after pip's installation, only set-up creates it
+        return not any(each.exists() and any(each.iterdir()) for each in own)
     except (OSError, EnforcerError):
         return False
 

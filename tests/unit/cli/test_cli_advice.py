@@ -84,3 +84,10 @@ def test_status_sends_a_node_without_a_policy_to_set_up_and_not_to_systemctl(tmp
     assert said.code == 7 and "getting-started.md" in said.err and "systemctl" not in said.err
     (tmp_path / "10-site.toml").touch()
     assert "hint: systemctl start enforcerd" in enforcer(*words).err
+
+
+def test_status_sends_a_node_to_set_up_that_pip_has_given_no_directory_for_a_policy(tmp_path, monkeypatch):
+    paths = PathSettings(run_dir=str(tmp_path), bpffs=str(tmp_path / "pins"), policy_dirs=(str(tmp_path / "none"),))
+    monkeypatch.setattr(settings, "paths_for_repair", lambda: paths)
+    said = enforcer("--socket", str(tmp_path / "control.sock"), "status")
+    assert said.code == 7 and "getting-started.md" in said.err and "systemctl" not in said.err
