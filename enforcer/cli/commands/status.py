@@ -44,8 +44,8 @@ def run(options: Namespace, output: Output) -> int:
     except NotRunning as error:
         if not options.json:
             _print_without_daemon(output)
-        if _awaits_set_up(str(options.socket)):
-            error.hint = f"set this node up: {manual_page('getting-started')}"
+            if _awaits_set_up(str(options.socket)):
+                error.hint = f"set this node up: {manual_page('getting-started')}"
         raise
     if options.json:
         output.json({"schema": 1, **data})
