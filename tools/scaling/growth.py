@@ -47,6 +47,7 @@ from tools.scaling.joining import WITHIN_S, etcd_peer, join
 
 QUERIES: Final = ("who", "who {lun}", "who vg:* --json", "who --cluster", "metrics", "status", "top --file {log}")
 SITES: Final = ((2, 5), (16, 300))  # nodes and LUNs
+_RUNS: Final = 4  # of each query
 
 
 class Calls(NamedTuple):
@@ -77,9 +78,11 @@ async def _queries(url: str, where: Path, volumes: int) -> dict[str, Calls]:
             found = {}
             for query in QUERIES:
                 words = [*query.format_map(names).split(), "--socket", str(where / "run/control.sock")]
+                # Other work can only add calls: the imports of the first run, and what is due by the boot clock,
+                # such as a save of the cluster's revision.
                 with loop.stopped():
-                    await _counted(words)  # the first run imports modules, and fills caches
-                    found[query] = await _counted(words)
+                    runs = [await _counted(words) for _ in range(_RUNS)]
+                found[query] = Calls(min(each.daemon for each in runs), min(each.command for each in runs))
             return found
 
 
