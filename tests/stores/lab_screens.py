@@ -26,7 +26,16 @@ from enforcer.daemon.status.verbs import WhoVerb
 from enforcer.frontend.control_client import ControlClient
 from tools.rig.rounds import no_mount_points
 
-_ALL_CLEAR = ("free", "no leases", "0 leases", "layers agree", "nothing is mounted\n", "no node has", "holds no lease")
+_ALL_CLEAR = (
+    "free",
+    "not leased",
+    "no leases",
+    "0 leases",
+    "layers agree",
+    "nothing is mounted\n",
+    "no node has",
+    "holds no lease",
+)
 
 
 async def answers(node: Node, place: Path, state: StoreHealth) -> dict[str, Any]:

@@ -157,7 +157,7 @@ def test_a_disk_without_a_lease_is_shown_as_free_unless_the_store_is_stopped(eng
     async def scenario(e: Engine) -> None:
         node = await e.boot("node-2")
         told = await lab_screens.answers(node, tmp_path, StoreHealth(adopted=True))
-        assert "free: wwn-b" in lab_screens.typed(told, "who")
+        assert "not leased here: wwn-b" in lab_screens.typed(told, "who")  # sqlite knows no other node
         assert all(" free " in lab_screens.typed(told, command).replace(",", " ") for command in ("who -v", "who sdb"))
         stopped = StoreHealth("the lease store went back in time", adopted=True, stopped=True)
         lab_screens.assert_nothing_looks_free(await lab_screens.answers(node, tmp_path, stopped), tmp_path)
