@@ -28,7 +28,7 @@ MUTANTS = (
         "older-use-ends-untold",
         "A caller waits for a holder whose use from before the gate has just ended.",
         "enforcer/daemon/leases/release/release_notices.py",
-        "for dev in closed - before:",
+        "for dev in ended.keys() - before.keys():",
         "for dev in ():",
         f"{_STORY}[older-mirror-moves-without-a-half]",
     ),

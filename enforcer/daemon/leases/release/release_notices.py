@@ -29,7 +29,7 @@ from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disks.pools import is_pool, pools_in
-from enforcer.model.disks.resource import DevNum, ResourceId
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import WISHES, is_change
 from enforcer.model.lease import CLAIM, POD, Denied, Lease
 from enforcer.util.clock import boot_ns
@@ -99,31 +99,37 @@ class ReleaseNotices:
 
         For a mount from before the gate, only the umount shows that.
         """
-        if event.kind in _END_EVENTS:
-            self._on_use_ended(event.dev)
+        if event.kind in _END_EVENTS and (known := self._devices.known.get(event.dev)):
+            self._on_use_ended(known.device)
 
     async def watch_older_uses(self) -> None:
-        """Poll the guarded devices whose use is older than the gate, because their last close has no event."""
+        """Poll the guarded devices whose use is older than the gate, because their last close has no event.
+
+        A device may also go between two polls, as the parts of a thin pool do right after their last close.
+        """
         uses = self._devices.uses
-        closed = set[DevNum]()
+        ended: dict[DevNum, Device] = {}
         while True:
             known = filter(None, map(self._devices.known.get, uses.with_older_uses()))
-            older = [each.device.dev for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
+            older = [each.device for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
             await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
-            before = closed
-            closed = {dev async for dev in in_batches(older) if uses.older.is_closed(dev)}
-            for dev in closed - before:
-                self._on_use_ended(dev, again=False)
+            before = ended
+            ended = {
+                each.dev: each
+                async for each in in_batches(older)
+                if each.dev not in self._devices.known or uses.older.is_closed(each.dev)
+            }
+            for dev in ended.keys() - before.keys():
+                self._on_use_ended(ended[dev], again=False)
 
-    def _on_use_ended(self, dev: DevNum, *, again: bool = True) -> None:
+    def _on_use_ended(self, device: Device, *, again: bool = True) -> None:
         """Start watching the leases of a device whose use has ended.
 
         Without ``again``, a lease that a note lists keeps its entry: an event has reported the same end.
         """
-        known = self._devices.known.get(dev)
-        if known is None or self._devices.other_nodes.alone:
+        if self._devices.other_nodes.alone:
             return
-        for held in filter(None, (self._leases.get(r) for own in known.device.resources for r in own.with_ancestors())):
+        for held in filter(None, (self._leases.get(r) for own in device.resources for r in own.with_ancestors())):
             lease = held.lease
             # Callers wait for an LVM command anyway. A kubelet tries again, and its cluster has one object for wishes.
             if not (is_change(lease.resource) or lease.facts.get(POD) or lease.facts.get(CLAIM)):

@@ -131,7 +131,7 @@ def test_no_note_says_that_the_disk_is_released_while_the_agent_keeps_it(start, 
     async def scenario():
         await start.change()
         holder = release_notices.ReleaseNotices(start.node.devices, start.node.leases, start.volumes.wishes)
-        holder._on_use_ended(SECOND)
+        holder._on_use_ended(start.node.devices.known[SECOND].device)
         task = asyncio.create_task(holder.run())
         assert not await notes()
         start.alive.clear()

@@ -23,6 +23,7 @@ from enforcer.model.lease import Lease
 from enforcer.model.lease_facts import trim_facts
 from enforcer.policy.parse import parse
 from enforcer.policy.rules import RuleMode
+from enforcer.storage.usage.scan import Usage
 from enforcer.util import clock
 
 NOTE = ResourceId(WISHES, ("leaving-1",))
@@ -227,6 +228,33 @@ def test_a_use_between_two_checks_changes_the_entry(site):
 def test_a_program_that_opens_its_disk_all_the_time_costs_few_notes(site):
     assert told_after_a_close(site, {}, [close] * 50 + [nothing] * 9, turns=1)[-1] == "04"
     assert site.node.store.calls.count("acquire") == 1 + 4
+
+
+def test_a_holder_announces_the_release_when_a_device_with_an_older_use_goes_between_two_polls(site, monkeypatch):
+    node = site.node
+    polls = asyncio.Queue()
+    monkeypatch.setattr(release_notices, "tick", lambda _: polls.get())
+
+    async def after_a_poll(mine):
+        polls.put_nowait(None)
+        await turn(15)
+        return entry_in_notes(mine, [x for x in node.store.records.values() if x.resource.lun == WISHES])
+
+    async def scenario():
+        holder = ReleaseNotices(node.devices, node.leases, site.wishes)
+        mine = (await node.hold(node.devices.known[SECOND].device)).leases[0]
+        node.used[SECOND] = Usage(mounted_at=["/srv"])
+        node.devices.classifier.record_use(SECOND, node.used[SECOND])
+        tasks = [asyncio.create_task(each()) for each in (holder.run, holder.watch_older_uses)]
+        assert not await after_a_poll(mine)
+        del node.there[SECOND]
+        node.devices.scanner.scan_all_blocking()
+        assert await after_a_poll(mine)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    run(scenario())
 
 
 def test_a_holder_withdraws_its_note_when_the_release_is_stuck(site):
