@@ -105,7 +105,7 @@ class ReleaseNotices:
     async def watch_older_uses(self) -> None:
         """Poll the guarded devices whose use is older than the gate, because their last close has no event.
 
-        A device may also go between two polls, as the parts of a thin pool do right after their last close.
+        A map may also go between two polls, as the parts of a thin pool do right after their last close.
         """
         uses = self._devices.uses
         ended: dict[DevNum, Device] = {}
@@ -114,13 +114,14 @@ class ReleaseNotices:
             older = [each.device for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
             await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
             before = ended
-            ended = {
-                each.dev: each
-                async for each in in_batches(older)
-                if each.dev not in self._devices.known or uses.older.is_closed(each.dev)
-            }
+            ended = {each.dev: each async for each in in_batches(older) if self._is_closed(each)}
             for dev in ended.keys() - before.keys():
                 self._on_use_ended(ended[dev], again=False)
+
+    def _is_closed(self, device: Device) -> bool:
+        """Return True if nobody has the device open. A disk can go while it is mounted, but a map cannot."""
+        is_removed_map = device.name.startswith("dm-") and device.dev not in self._devices.known
+        return is_removed_map or self._devices.uses.older.is_closed(device.dev)
 
     def _on_use_ended(self, device: Device, *, again: bool = True) -> None:
         """Start watching the leases of a device whose use has ended.

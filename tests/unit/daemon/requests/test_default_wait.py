@@ -230,7 +230,10 @@ def test_a_program_that_opens_its_disk_all_the_time_costs_few_notes(site):
     assert site.node.store.calls.count("acquire") == 1 + 4
 
 
-def test_a_holder_announces_the_release_when_a_device_with_an_older_use_goes_between_two_polls(site, monkeypatch):
+@pytest.mark.parametrize(("name", "announced"), [("dm-5", True), ("sdx", False)])
+def test_a_map_that_goes_between_two_polls_has_ended_its_older_use_but_a_disk_has_not(
+    site, monkeypatch, name, announced
+):
     node = site.node
     polls = asyncio.Queue()
     monkeypatch.setattr(release_notices, "tick", lambda _: polls.get())
@@ -243,13 +246,14 @@ def test_a_holder_announces_the_release_when_a_device_with_an_older_use_goes_bet
     async def scenario():
         holder = ReleaseNotices(node.devices, node.leases, site.wishes)
         mine = (await node.hold(node.devices.known[SECOND].device)).leases[0]
+        node.add(replace(node.there[SECOND], name=name))
         node.used[SECOND] = Usage(mounted_at=["/srv"])
         node.devices.classifier.record_use(SECOND, node.used[SECOND])
         tasks = [asyncio.create_task(each()) for each in (holder.run, holder.watch_older_uses)]
         assert not await after_a_poll(mine)
         del node.there[SECOND]
         node.devices.scanner.scan_all_blocking()
-        assert await after_a_poll(mine)
+        assert bool(await after_a_poll(mine)) == announced
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
