@@ -39,6 +39,16 @@ def test_a_volume_of_several_layers(vg, one, two, kind):
     takes_over(vg, one, two, "node-1")
 
 
+def test_a_thin_pool_needs_no_repair_although_lvm_says_so(vg, cluster, one, two):
+    vg.works(one, "modprobe dm_thin_pool; lvcreate -qy -n x -V 8M -L 16M -T vg/pool")
+    vg.works(two, "modprobe dm_thin_pool")
+    said = "Manual repair required"
+    assert f"| `{said}` |" in (CHECKOUT / "docs/volumes.md").read_text()
+    assert said in vg.run(two, "lvchange -ay vg/x 2>&1").out
+    assert "node-1" in vg.works(two, cluster.cli("explain last"))
+    takes_over(vg, one, two, "node-1")
+
+
 def test_a_mirror_in_a_group_that_is_leased_whole_while_one_of_its_disks_is_free(vg, cluster, one, two):
     vg.works(one, f"lvcreate -qy -L 4M -n x --type raid1 -m1 --nosync vg && {MAKE} -L 4M -n plain vg $A")
     vg.works(one, "vgchange -qan vg")

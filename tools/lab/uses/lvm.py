@@ -10,7 +10,7 @@ ENV = f"export LVM_SYSTEM_DIR={PLACE} LVM_SUPPRESS_FD_WARNINGS=1; "
 _CONF = """devices { dir="/dev" scan="/dev" obtain_device_list_from_udev=0 use_devicesfile=0
 external_device_info_source="none" filter=["a|/dev/sd.*|","r|.*|"] multipath_component_detection=0 }
 activation { udev_sync=0 udev_rules=0 verify_udev_operations=1 monitoring=0 }
-global { use_lvmpolld=0 event_activation=0 thin_check_executable="" cache_check_executable="" }
+global { use_lvmpolld=0 event_activation=0 }
 backup { backup=0 archive=0 }
 """
 
