@@ -14,6 +14,7 @@ import pytest
 
 from enforcer.boot.hold import hold_list
 from enforcer.install import layout
+from tools.lab import kernels
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
 from tools.lab.machines import kvm
@@ -104,6 +105,15 @@ def boot(request: pytest.FixtureRequest, disks: int, stacks: str, steps: str, fi
         lab.stop()
     started = {moment: names.split() for moment, names in re.findall("lab: (.+):(.*)", console)}
     return started, [log for log in logs if "|" in log]
+
+
+def test_an_image_that_is_built_while_the_hold_is_off_has_no_trace_of_it(request):
+    """The removal of the package builds such an image, while its files are still there."""
+    kernel = kernels.newest(request.config.getoption("--kernel"))
+    assert b"enforcer" in build(kernel, FILES)
+    assert b"enforcer" not in build(
+        kernel, {path: text for path, text in FILES.items() if path != f"/{hold_list.LIST}"}
+    )
 
 
 @pytest.mark.ci
