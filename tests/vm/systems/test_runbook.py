@@ -150,7 +150,7 @@ def test_a_node_is_drained_for_maintenance_and_boots_once_without_the_gate(site)
     types(one, "enforcer drain")
     one.append = "enforcer=off"
     one.reboot()
-    site.comes_to_find(two, "peer-silent")
+    site.comes_to_find(two, "peer-shut-down")
     ungated = site.section("### Booting without the gate")
     assert "/srv/db" in ungated(one, "journalctl -b -g 'relies on the gate'")
     site.sh(one, "systemctl start db", fails=True)
