@@ -90,6 +90,7 @@ def test_promote_enforces_the_plain_line_and_the_node_reboots_and_has_both_mount
 
 def test_if_the_daemon_cannot_start_the_node_writes_nothing_and_reaches_a_login(site):
     site.node.put("/etc/enforcer/policy.d/20-broken.toml", "[[rule")
+    site.sh("rm /var/lib/enforcer/last-policy.json")  # or the daemon would start with the policy that loaded last
     switch_off(site)
     boots_to_a_login_without_a_write(site)
     site.sh("systemctl is-failed enforcerd && rm /etc/enforcer/policy.d/20-broken.toml")
