@@ -66,9 +66,9 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         node.put("/etc/systemd/system/zfs-load-module.service.d/lab.conf", LOAD)
         node.put("/root/zfs.tar", subprocess.run(["tar", "-cC", built, "."], capture_output=True, check=True).stdout)
         node.run(SET_UP, 900, check=True)
-        # A daemon that has never reached the store takes every disk for shared, the local one too.
+        # The local disk needs the store too, until the daemon has claimed it as private.
         made.sh("systemctl start enforcerd")
-        until(made, "test -e /var/lib/enforcer/seen.json")
+        until(made, f"cd /var/lib/enforcer && test -e seen.json && grep {LOCAL:x} claims.json")
         switch_off(made)
         yield made
     finally:
