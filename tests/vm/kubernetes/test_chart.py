@@ -215,7 +215,8 @@ def test_removal_is_refused_under_a_lease_and_then_leaves_only_the_documented_fi
     assert release.labelled() == []
     for node in site.nodes:
         changed = site.sh(node, f"{ALL_FILES} | diff /root/files - | grep '^[<>]'").splitlines()
-        documented = ("", "/enforcer.toml", "/kubernetes-ca.pem", "/policy.d", "/policy.d/70-kubernetes.toml")
+        settings = ("/.enforcer.toml.last", "/enforcer.toml")
+        documented = ("", *settings, "/kubernetes-ca.pem", "/policy.d", "/policy.d/70-kubernetes.toml")
         empty = ["> /etc/systemd/system-generators", "> /etc/sysusers.d"]
         ours = [line for line in changed if "/containerd" not in line and "/multipath/" not in line]
         assert ours == [*(f"> /etc/enforcer{path}" for path in documented), *empty]
