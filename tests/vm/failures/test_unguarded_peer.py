@@ -16,9 +16,9 @@ pytestmark = pytest.mark.disruptive
 
 
 def findings(cluster: Cluster, node: Node) -> dict[str, dict]:
-    """One of the lab's LUNs has no rule on purpose."""
-    found = cluster.ask(node, "status")["findings"]
-    return {each["code"]: each for each in found if each["code"] not in ("protection-gap", "lun-without-rule")}
+    """One of the lab's LUNs has no rule on purpose, and the LUNs that it reserves exist only in some cases."""
+    of_the_lab = ("protection-gap", "lun-without-rule", "reservation-without-lun")
+    return {each["code"]: each for each in cluster.ask(node, "status")["findings"] if each["code"] not in of_the_lab}
 
 
 def printed(cluster: Cluster, node: Node, words: str) -> tuple[int, str]:
