@@ -2,7 +2,8 @@
 """Finds out whether the disk of the leases is reached by one path of a multipath map.
 
 At boot, udev gives a LUN's links to its first path, and to the map only when multipathd has created it. sanlock keeps
-the device that it has opened at the join.
+the device that it has opened at the join. Each new path can get the links, and it does so before udev writes its record
+(udev_event_execute_rules in src/udev/udev-event.c).
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ class MultipathLookup:
         self._root = root
 
     def claimed_path(self, device: str) -> str:
-        """Name the path to which a device's name leads, if multipath claims that path; else ""."""
+        """Name the path to which a device's name leads, if multipath claims it or udev has not told yet; else ""."""
         name = Path(os.path.realpath(device)).name
-        return name if self._is_claimed(self._disk(name)) else ""
+        disk = self._disk(name)
+        return name if self._awaits_record(disk) or self._is_claimed(disk) else ""
 
     def opened_by(self, pid: int, device: str) -> str:
         """Name a claimed path of the device's LUN that this process has open, or ""."""
@@ -43,9 +45,17 @@ class MultipathLookup:
     def _bottom_disks(self, disk: Path) -> set[Path]:
         return {low for slave in _names(disk / "slaves") for low in self._bottom_disks(self._disk(slave))} or {disk}
 
+    def _record(self, disk: Path) -> Path:
+        return self._root / f"run/udev/data/b{_content(disk / 'dev').decode().strip()}"
+
+    def _awaits_record(self, disk: Path) -> bool:
+        """Return True if udev runs, and has not finished with this disk, which may be a path."""
+        record = self._record(disk)
+        may_be_path = disk.exists() and not _names(disk / "slaves")
+        return may_be_path and record.parent.is_dir() and not record.exists()
+
     def _is_claimed(self, disk: Path) -> bool:
-        number = _content(disk / "dev").decode().strip()
-        if _CLAIMED.intersection(_content(self._root / f"run/udev/data/b{number}").splitlines()):
+        if _CLAIMED.intersection(_content(self._record(disk)).splitlines()):
             return True
         return any(_content(self._disk(name) / "dm/uuid").startswith(b"mpath-") for name in _names(disk / "holders"))
 
