@@ -70,6 +70,7 @@ class Classifier:
         self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
         self._expected: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
         self._is_paused = False
+        self.removal_listeners: list[Callable[[Device], None]] = []  # are notified once that a device has gone
         uses.older.listeners.append(self._on_use_changed)
 
     def pause_writing(self) -> None:
@@ -270,6 +271,9 @@ class Classifier:
 
     def forget(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs. As long as something still has it open, its uses go on to count."""
+        if dev not in self._gone and (known := self._catalogue.known.get(dev)):
+            for listener in self.removal_listeners:
+                listener(known.device)
         self._uses.record_use(dev, Usage())
         if self._uses.in_use(dev):
             self._gone.add(dev)

@@ -93,6 +93,7 @@ class ReleaseNotices:
         self._ended: dict[ResourceId, _EndedUse] = {}
         self._notes: dict[str, dict[str, ResourceId]] = {}  # by name, and by entry
         self._numbers = itertools.count(boot_ns())  # an earlier daemon may have left a note
+        devices.classifier.removal_listeners.append(self._on_removed)
 
     def on_event(self, event: KernelEvent) -> None:
         """Watch the leases of a device whose use ends.
@@ -103,10 +104,7 @@ class ReleaseNotices:
             self._on_use_ended(known.device)
 
     async def watch_older_uses(self) -> None:
-        """Poll the guarded devices whose use is older than the gate, because their last close has no event.
-
-        A map may also go between two polls, as the parts of a thin pool do right after their last close.
-        """
+        """Poll the guarded devices whose use is older than the gate, because their last close has no event."""
         uses = self._devices.uses
         ended: dict[DevNum, Device] = {}
         while True:
@@ -114,19 +112,22 @@ class ReleaseNotices:
             older = [each.device for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
             await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
             before = ended
-            ended = {each.dev: each async for each in in_batches(older) if self._is_closed(each)}
+            ended = {each.dev: each async for each in in_batches(older) if uses.older.is_closed(each.dev)}
             for dev in ended.keys() - before.keys():
                 self._on_use_ended(ended[dev], again=False)
 
-    def _is_closed(self, device: Device) -> bool:
-        """Return True if nobody has the device open. A disk can go while it is mounted, but a map cannot."""
-        is_removed_map = device.name.startswith("dm-") and device.dev not in self._devices.known
-        return is_removed_map or self._devices.uses.older.is_closed(device.dev)
+    def _on_removed(self, device: Device) -> None:
+        """Watch the leases of a map or an md array that has gone. Unlike a disk, it must have been closed for that.
+
+        The parts of a thin pool go right after their last close, so a poll or the event of the close may come too late.
+        """
+        if device.name.startswith(("dm-", "md")):
+            self._on_use_ended(device, again=False)
 
     def _on_use_ended(self, device: Device, *, again: bool = True) -> None:
         """Start watching the leases of a device whose use has ended.
 
-        Without ``again``, a lease that a note lists keeps its entry: an event has reported the same end.
+        Without ``again``, a lease that a note lists keeps its entry: the same end was reported before.
         """
         if self._devices.other_nodes.alone:
             return

@@ -230,16 +230,12 @@ def test_a_program_that_opens_its_disk_all_the_time_costs_few_notes(site):
     assert site.node.store.calls.count("acquire") == 1 + 4
 
 
-@pytest.mark.parametrize(("name", "announced"), [("dm-5", True), ("sdx", False)])
-def test_a_map_that_goes_between_two_polls_has_ended_its_older_use_but_a_disk_has_not(
-    site, monkeypatch, name, announced
-):
+@pytest.mark.parametrize("number_is_reused", [False, True])
+@pytest.mark.parametrize(("name", "announced"), [("dm-5", True), ("md5", True), ("sdx", False)])
+def test_a_map_that_goes_has_ended_its_use_but_a_disk_has_not(site, name, announced, number_is_reused):
     node = site.node
-    polls = asyncio.Queue()
-    monkeypatch.setattr(release_notices, "tick", lambda _: polls.get())
 
-    async def after_a_poll(mine):
-        polls.put_nowait(None)
+    async def entry(mine):
         await turn(15)
         return entry_in_notes(mine, [x for x in node.store.records.values() if x.resource.lun == WISHES])
 
@@ -249,14 +245,15 @@ def test_a_map_that_goes_between_two_polls_has_ended_its_older_use_but_a_disk_ha
         node.add(replace(node.there[SECOND], name=name))
         node.used[SECOND] = Usage(mounted_at=["/srv"])
         node.devices.classifier.record_use(SECOND, node.used[SECOND])
-        tasks = [asyncio.create_task(each()) for each in (holder.run, holder.watch_older_uses)]
-        assert not await after_a_poll(mine)
-        del node.there[SECOND]
-        node.devices.scanner.scan_all_blocking()
-        assert bool(await after_a_poll(mine)) == announced
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        task = asyncio.create_task(holder.run())
+        assert not await entry(mine)
+        gone = node.there.pop(SECOND)
+        node.devices.classifier.forget(SECOND)
+        if number_is_reused:
+            node.add(replace(gone, resources=(ResourceId("another"),)))
+        assert bool(await entry(mine)) == announced
+        task.cancel()
+        await asyncio.wait([task])
 
     run(scenario())
 
