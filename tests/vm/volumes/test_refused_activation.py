@@ -45,7 +45,7 @@ def test_a_thin_pool_needs_no_repair_although_lvm_says_so(vg, cluster, one, two)
     said = "Manual repair required"
     assert f"| `{said}` |" in (CHECKOUT / "docs/volumes.md").read_text()
     assert said in vg.run(two, "lvchange -ay vg/x 2>&1").out
-    assert "node-1" in vg.works(two, cluster.cli("explain last"))
+    assert "node-1" in vg.works(two, cluster.cli("audit"))
     takes_over(vg, one, two, "node-1")
 
 
