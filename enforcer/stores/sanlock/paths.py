@@ -49,7 +49,7 @@ class MultipathLookup:
         return self._root / f"run/udev/data/b{_content(disk / 'dev').decode().strip()}"
 
     def _awaits_record(self, disk: Path) -> bool:
-        """Return True if udev runs, and has not finished with this disk, which may be a path."""
+        """Return True if udev has records, but none yet of this disk, which may be a path."""
         record = self._record(disk)
         may_be_path = disk.exists() and not _names(disk / "slaves")
         return may_be_path and record.parent.is_dir() and not record.exists()
