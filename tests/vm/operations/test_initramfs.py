@@ -107,13 +107,14 @@ def boot(request: pytest.FixtureRequest, disks: int, stacks: str, steps: str, fi
     return started, [log for log in logs if "|" in log]
 
 
-def test_an_image_that_is_built_while_the_hold_is_off_has_no_trace_of_it(request):
+def test_an_image_without_the_hold_has_no_trace_of_it(request):
     """The removal of the package builds such an image, while its files are still there."""
     kernel = kernels.newest(request.config.getoption("--kernel"))
-    assert b"enforcer" in build(kernel, FILES)
-    assert b"enforcer" not in build(
-        kernel, {path: text for path, text in FILES.items() if path != f"/{hold_list.LIST}"}
-    )
+    on = FILES | {real_initramfs.LAST_LIST: f"root {ROOT}\n"}
+    off = {path: text for path, text in on.items() if path != f"/{hold_list.LIST}"}
+    failing = on | {"/usr/lib/enforcer/image": "exit 1\n"}
+    assert b"scripts/local-block/enforcer-hold" in build(kernel, on)
+    assert [b"enforcer" in build(kernel, files) for files in (off, failing)] == [False, False]
 
 
 @pytest.mark.ci
