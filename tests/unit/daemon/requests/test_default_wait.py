@@ -258,6 +258,36 @@ def test_a_map_that_goes_has_ended_its_use_but_a_disk_has_not(site, name, announ
     run(scenario())
 
 
+def test_a_poll_announces_the_close_of_an_older_use_and_the_removal_keeps_that_entry(site, monkeypatch):
+    node = site.node
+    polls = asyncio.Queue()
+    monkeypatch.setattr(release_notices, "tick", lambda _: polls.get())
+
+    async def after_a_poll(mine):
+        polls.put_nowait(None)
+        await turn(15)
+        return entry_in_notes(mine, [x for x in node.store.records.values() if x.resource.lun == WISHES])
+
+    async def scenario():
+        holder = ReleaseNotices(node.devices, node.leases, site.wishes)
+        mine = (await node.hold(node.devices.known[SECOND].device)).leases[0]
+        node.add(replace(node.there[SECOND], name="dm-5"))
+        node.used[SECOND] = Usage(mounted_at=["/srv"])
+        node.devices.classifier.record_use(SECOND, node.used[SECOND])
+        tasks = [asyncio.create_task(each()) for each in (holder.run, holder.watch_older_uses)]
+        assert not await after_a_poll(mine)
+        node.devices.uses.older.start(lambda _: False)  # the kernel counts no opener
+        assert (first := await after_a_poll(mine))
+        del node.there[SECOND]
+        node.devices.scanner.scan_all_blocking()
+        assert await after_a_poll(mine) == first
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    run(scenario())
+
+
 def test_a_holder_withdraws_its_note_when_the_release_is_stuck(site):
     assert told_after_a_close(site, {}, [nothing, lambda _: setattr(site, "now_s", 20)]) == ["01", ""]
 
