@@ -9,6 +9,7 @@ import pytest
 
 from enforcer.kernel.abi import GuardState, GuardTableEntry
 from tools.simulation import runs
+from tools.simulation.judges.messages import AFTER_S
 from tools.simulation.machine.block import File
 from tools.simulation.machine.uses import Use
 from tools.simulation.plans import Plan
@@ -149,6 +150,20 @@ def test_a_few_lost_reads_excuse_no_lost_session():
         play(site, [Step("lossy", at_s=at_s, cue="read", twist="read", for_s=0.01) for at_s in range(0, 40, 6)])
 
     assert "evicted" in _complaints(breaks)
+
+
+@pytest.mark.parametrize(("taken_over", "judges"), [(True, []), (False, ["warning"])])
+def test_a_cut_explains_an_unreadable_group_for_as_long_as_the_disk_stays_cut(taken_over, judges):
+    def story(site):
+        sleep(READY_S)
+        steps = [Step("mount", 1, for_s=26), Step("away", 1, at_s=1, for_s=24)]
+        play(site, steps + [Step("mount", at_s=19, for_s=1)] * taken_over)
+        sleep(2 * AFTER_S)
+        assert site.nodes[1].boot.kernel.block.disks()[0].cut == taken_over
+        site.nodes[1].boot.users.spawn(logging.warning, "the map 253:0 could not be compared with its group: ENXIO")
+        sleep(1)
+
+    assert list(runs.run(story, Setup(stack="volumes", takeover="cut", ttl_s=12)).complaints) == judges
 
 
 def test_a_failure_shrinks_to_the_steps_that_it_needs():

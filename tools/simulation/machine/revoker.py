@@ -108,8 +108,10 @@ class Revoker:
 
     def _beat(self) -> None:
         """Say what is cut. The sign of life lies far ahead, which saves writing it five times a second."""
-        devices = (*self._block.devices.values(), *self._deleted.values())
-        cut = tuple(sorted({device.name for device in devices if device.cut}))
+        devices = [each for each in (*self._block.devices.values(), *self._deleted.values()) if each.cut]
+        if any(each.login for each in devices):  # after a takeover, a disk stays cut until the next boot
+            self._kernel.conditions.note(CUT)
+        cut = tuple(sorted({device.name for device in devices}))
         if cut != self._told:
             with contextlib.suppress(OSError):
                 run_files.write_heartbeat(
