@@ -110,7 +110,6 @@ def mounted(gfs2: None, story: Story, cluster: Cluster) -> Iterator[None]:
     _free(cluster, story, story.one)
 
 
-@pytest.mark.ci
 def test_two_nodes_have_a_gfs2_at_once(mounted: None, story: Story, cluster: Cluster, one: Node, two: Node) -> None:
     story.works(two, ways.MOUNTS[2].started(story.part(two), "gfs2"))
     story.works(one, f"echo from node-1 > {ways.MOUNT_POINT}/f")
@@ -125,7 +124,6 @@ def test_two_nodes_have_a_gfs2_at_once(mounted: None, story: Story, cluster: Clu
     _free(cluster, story, two)
 
 
-@pytest.mark.ci
 def test_what_needs_it_alone_is_refused_by_name(mounted: None, story: Story, cluster: Cluster, two: Node) -> None:
     mark = cluster.disk.mark()
     for way in EXCLUSIVE:

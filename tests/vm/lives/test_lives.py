@@ -16,15 +16,13 @@ USUAL = {
     "both_begin": ("xfs", "md", "luks", "lio"),
     "holder_dies": ("ext4", "lvm-raid", "drbd"),
 }
-MARKS = {("database", "store_away"): [pytest.mark.ci]}
 # The kernel programs warn when they refuse a remount.
 ALARMS = {("ext4", "store_away"): {"node1": 1}}
 
 
 def _crossing(life, condition):
-    marks = MARKS.get((life, condition), [])
     rare = [] if life in USUAL[condition] else [pytest.mark.soak]
-    return pytest.param(life, condition, marks=marks + rare, id=f"{life}-{condition}")
+    return pytest.param(life, condition, marks=rare, id=f"{life}-{condition}")
 
 
 @pytest.mark.parametrize(("life", "condition"), [_crossing(life, each) for each in CONDITIONS for life in LIVES])

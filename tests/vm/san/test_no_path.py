@@ -42,7 +42,7 @@ def goes_on_and_moves(san, stack, mark):
 @pytest.mark.parametrize(
     ("layer", "transport"),
     [
-        pytest.param(Layer.PARTITION, ISCSI, marks=pytest.mark.ci),
+        (Layer.PARTITION, ISCSI),
         (Layer.VOLUME, ISCSI),
         (Layer.LUKS, ISCSI),
         (Layer.BARE, ISCSI),

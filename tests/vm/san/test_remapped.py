@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import pytest
 from lab_paths import made, moves, refusal, works
 
 from tools.lab import pace
@@ -21,7 +20,6 @@ def scanned_by(san, node, transport=ISCSI):
     return Stack(Layer.BARE, volume)
 
 
-@pytest.mark.ci
 def test_a_lun_behind_an_old_number_is_not_mounted_under_the_old_name(san):
     one, two = san.nodes
     stack, old = made(san, Layer.BARE, san.lun), scanned_by(san, two)
