@@ -7,7 +7,6 @@ import re
 
 import pytest
 
-from tools.lab import pace
 from tools.lab.cluster import CHECKOUT
 
 MAKE = "lvcreate -qy -Zn -Wn -an"
@@ -40,19 +39,15 @@ def test_a_volume_of_several_layers(vg, one, two, kind):
     takes_over(vg, one, two, "node-1")
 
 
-def _refusals(cluster, node, since_ns):
-    return [each["reason"] for each in cluster.new_records(node, since_ns) if each["effect"] == "refuse"]
-
-
 def test_a_thin_pool_needs_no_repair_although_lvm_says_so(vg, cluster, one, two):
     vg.works(one, "modprobe dm_thin_pool; lvcreate -qy -n x -V 8M -L 16M -T vg/pool")
     vg.works(two, "modprobe dm_thin_pool")
     said = "Manual repair required"
     assert f"| `{said}` |" in (CHECKOUT / "docs/volumes.md").read_text()
-    since_ns = cluster.now_ns(two)
-    assert said in vg.run(two, "lvchange -ay vg/x 2>&1").out
-    pace.until(20, lambda: _refusals(cluster, two, since_ns), "nothing was refused", every_s=0.5)
-    assert re.match(r"vg/pool\b.* on node-1", _refusals(cluster, two, since_ns)[0])
+    why = "vg/pool is active on node-1"
+    assert vg.refused(two, "lvchange -ay vg/x > /run/said 2>&1").startswith(why)
+    assert said in vg.works(two, "cat /run/said")
+    assert why in " ".join(vg.works(two, cluster.cli("audit")).split())
     takes_over(vg, one, two, "node-1")
 
 
