@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from enforcer.kernel.abi import GuardState, GuardTableEntry
-from tools.simulation import runs
+from tools.simulation import runs, wirings
 from tools.simulation.judges.messages import AFTER_S
 from tools.simulation.machine.block import File
 from tools.simulation.machine.uses import Use
@@ -164,6 +164,21 @@ def test_a_cut_explains_an_unreadable_group_for_as_long_as_the_disk_stays_cut(ta
         sleep(1)
 
     assert list(runs.run(story, Setup(stack="volumes", takeover="cut", ttl_s=12)).complaints) == judges
+
+
+@pytest.mark.parametrize(("node", "judges"), [(0, []), (1, ["unreserved"])])
+def test_hidden_paths_excuse_a_missing_reservation_for_the_whole_boot_of_that_guest_only(node, judges):
+    def story(site):
+        sleep(READY_S)
+        wirings.make_guest(site.nodes[0])
+        wirings.give_second_paths(site, site.nodes[0])
+        Use(site, Step("mount", for_s=1))  # the daemon warns only this once
+        unreserved(site)
+        sleep(2 * AFTER_S)
+        Use(site, Step("mount", node, for_s=1))
+        sleep(3)
+
+    assert list(runs.run(story, Setup(takeover="reserve")).complaints) == judges
 
 
 def test_a_failure_shrinks_to_the_steps_that_it_needs():

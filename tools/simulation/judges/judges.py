@@ -39,6 +39,7 @@ class Judges:
         self._sessions: set[str] = set()
         self._ever_in_session: set[str] = set()
         self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
+        self._hidden_paths: set[tuple[str, str]] = set()  # boot and LUN: the daemon warns once, and remembers them
         self._promises = Promises(etcd, setup.ttl_s, luns)
         self._beliefs = Beliefs()
         self.stops = Stops(etcd)
@@ -193,7 +194,7 @@ class Judges:
     def first_use(self, kernel: Kernel, lun: Lun) -> None:
         """Judge a use of a LUN that no node had open or leased when the caller came."""
         excused = self._had(kernel, "unreserved", messages.LAPSE)  # the warning has been judged
-        excused |= self.has_claimed(kernel, lun)
+        excused |= self.has_claimed(kernel, lun) or (kernel.boot_id, lun.name) in self._hidden_paths
         if self._setup.takeover == "reserve" and not (lun.array_of(kernel.node).type or excused):
             world.wrong("unreserved", f"{kernel.boot_id} uses the free {lun.name} without a reservation")
 
@@ -261,6 +262,8 @@ class Judges:
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")
+        if messages.HIDDEN_PATHS in causes:
+            self._hidden_paths.add((kernel.boot_id, text.partition(":")[0]))
         if text.startswith("IN USE ON TWO NODES"):
             kernel.conditions.note(messages.CONFLICT)
 
