@@ -232,8 +232,9 @@ class ComparedDisk:
         if not {*questions} <= {*self._entry.answers} or (self.matches_possible_copy and not untouched):
             self._entry = self._entry._replace(digest=digest, answers=questions)
         answered = [each for each in peers_at_start if self._has_answered(each)]
-        only_peer = len({x.content.name or x.content.run for x in self._candidates()}) == 1
+        writers = {x.content.name or x.content.run for x in self._candidates()}
         for peer in answered:
+            only_peer = writers == {peer.content.name or peer.content.run}  # a proven copy is none of them
             readings = self._readings.setdefault(peer.content.run, Readings())
             readings.add(self._digest_before_question, peer.content.digest, digest, only_peer=only_peer)
             self._record_outcome(peer)
