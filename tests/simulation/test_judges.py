@@ -181,6 +181,18 @@ def test_hidden_paths_excuse_a_missing_reservation_for_the_whole_boot_of_that_gu
     assert list(runs.run(story, Setup(takeover="reserve")).complaints) == judges
 
 
+@pytest.mark.parametrize(("given_up", "judges"), [(True, []), (False, ["warning"])])
+def test_only_a_boot_that_was_given_up_may_call_itself_fenced_while_it_has_a_session(given_up, judges):
+    def story(site):
+        sleep(READY_S)
+        boot = site.nodes[0].boot
+        site.judges.stops.given_up |= {boot.id} if given_up else set()
+        boot.users.spawn(logging.warning, "the session is lost: this boot of node-0 was confirmed fenced")
+        sleep(1)
+
+    assert list(runs.run(story, Setup()).complaints) == judges
+
+
 def test_a_failure_shrinks_to_the_steps_that_it_needs():
     """A cut trusts etcd's clock, so a session that ends early breaks its promise."""
     needed = Step("mount", for_s=9, at_s=READY_S), Step("expire", at_s=READY_S + 1)

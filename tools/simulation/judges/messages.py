@@ -85,7 +85,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^the map .* could not be compared with its group": (*_DISKS, CUT),
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
-    "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
+    "the store does not know our lease": (LAPSE,),
+    "this boot of .* was confirmed fenced": (LAPSE, GIVEN_UP),  # by force: the keeper may warn before its session ends
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE WITHOUT A LEASE: vd. is in use here, and the lease store": _STORE,  # the use has begun under a claim
