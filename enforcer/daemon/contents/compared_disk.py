@@ -234,7 +234,7 @@ class ComparedDisk:
         answered = [each for each in peers_at_start if self._has_answered(each)]
         writers = {x.content.name or x.content.run for x in self._candidates()}
         for peer in answered:
-            only_peer = writers == {peer.content.name or peer.content.run}  # a proven copy is none of them
+            only_peer = len(writers) == 1 and peer.content.disk not in self.record.copies
             readings = self._readings.setdefault(peer.content.run, Readings())
             readings.add(self._digest_before_question, peer.content.digest, digest, only_peer=only_peer)
             self._record_outcome(peer)

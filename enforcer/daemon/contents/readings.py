@@ -38,7 +38,7 @@ class Readings:
             self.outcome = ComparisonOutcome.SAME
         elif _is_steady(seen) or _is_steady(seen[:-1]):
             self.outcome = ComparisonOutcome.COPIES
-        elif len(seen) >= 7 and self.is_written_elsewhere and only_peer and theirs != seen[-4]:
+        elif len(seen) >= 7 and self.is_written_elsewhere and only_peer and theirs != seen[-4] and after != seen[-3]:
             self.outcome = ComparisonOutcome.SAME  # it changes too fast for two equal readings
 
     @property

@@ -3,7 +3,10 @@
 
 import itertools
 
+import pytest
+
 from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, PeerDisk, PeerDisks
+from enforcer.daemon.contents.readings import ComparisonOutcome, Readings
 from enforcer.model.disks.disk_content import DiskContent
 
 NAME = "content-1"
@@ -30,6 +33,15 @@ def test_the_disk_of_the_only_node_that_can_be_the_writer_is_the_same():
     assert not disk.is_asking and not disk.record.copies
 
 
-def test_a_busy_copy_stays_a_copy_and_blocks_nothing_while_the_shared_disk_is_written():
-    disk = compared(PRIVATE, SHARED, copies=(PRIVATE.disk,))
+@pytest.mark.parametrize("name", ["", NAME])
+def test_a_busy_copy_stays_a_copy_and_blocks_nothing_while_the_shared_disk_is_written(name):
+    disk = compared(PRIVATE._replace(name=name), SHARED, copies=(PRIVATE.disk,))
     assert disk.record.copies == (PRIVATE.disk,) and not disk.blockers
+
+
+def test_a_disk_that_changes_on_after_this_one_has_come_to_rest_is_a_copy():
+    readings, outcomes = Readings(is_written_elsewhere=True), []
+    for before, theirs, after in ("a1b", "b2c", "c3c", "c4c"):
+        readings.add(before, theirs, after, only_peer=True)
+        outcomes.append(readings.outcome)
+    assert outcomes == [ComparisonOutcome.UNDECIDED] * 3 + [ComparisonOutcome.COPIES]
