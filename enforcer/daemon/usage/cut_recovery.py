@@ -120,8 +120,8 @@ class CutRecovery:
         if not self._may_restore(*removed):
             return
         for device in (each for each in devices_above if str(each.dev) in flags):  # another may have got the number
-            with contextlib.suppress(FileNotFoundError):
-                await asyncio.to_thread(read_only.set_read_only, self._disks, device.dev, read_only=False)
+            if not await asyncio.to_thread(self._make_writable, device.dev):
+                return
         for removal in tables:  # first, so that multipathd may take the paths as they come
             removals.delete_removal(self._run_dir, removal)
         deleted = (each for each in removed if each.kind in (Kind.DISK, Kind.CONTROLLER) and each.address)
@@ -135,6 +135,16 @@ class CutRecovery:
         if not all(removal.address for removal in removed):
             message += "; its NVMe controllers need a key, so connect them again yourself"
         self._notice("cut-over", message, {"disks": names})
+
+    def _make_writable(self, dev: DevNum) -> bool:
+        """Clear a device's read-only flag. False if its disk is offline, and cannot be opened yet (sd_open in sd.c)."""
+        try:
+            read_only.set_read_only(self._disks, dev, read_only=False)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENXIO):
+                raise
+            return error.errno == errno.ENOENT or not self._disks.exists(dev)
+        return True
 
     async def _reattach(self, removal: Removal) -> None:
         """Try to get a disk or a controller back. A path that is down must not keep the others cut."""

@@ -77,6 +77,26 @@ def test_each_kind_of_use_stops_and_the_one_beside_it_goes_on(stack, what):
     check(story, stack=stack)
 
 
+def test_a_stopped_partition_stays_read_only_while_its_disk_is_offline_and_no_longer():
+    def story(site):
+        one, _ = site.nodes
+        lost = hold(site, "mount")
+        hold(site, "mount", disk=1)
+        with confirmed(site):
+            works(site, "mount", 1)
+        sleep(BOUND_S)
+        block = one.boot.kernel.block
+        with one.conditions.under(Fault("disk-down", hits=1)):
+            block.set_down(block.disks()[0], True)
+            end(lost)
+            sleep(5)
+            assert "cut-over" not in kinds(one)
+            block.set_down(block.disks()[0], False)
+        assert until(lambda: "cut-over" in kinds(one), 5)
+
+    check(story, stack="partitions")
+
+
 def test_status_and_the_audit_log_report_it_until_the_use_ends_and_the_new_holder_is_not_disturbed():
     def story(site):
         one, _ = site.nodes
