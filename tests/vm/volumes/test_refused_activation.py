@@ -44,10 +44,9 @@ def test_a_thin_pool_needs_no_repair_although_lvm_says_so(vg, cluster, one, two)
     vg.works(two, "modprobe dm_thin_pool")
     said = "Manual repair required"
     assert f"| `{said}` |" in (CHECKOUT / "docs/volumes.md").read_text()
-    why = "vg/pool is active on node-1"
-    assert vg.refused(two, "lvchange -ay vg/x > /run/said 2>&1").startswith(why)
+    assert vg.refused(two, "lvchange -ay vg/x > /run/said 2>&1").startswith("vg/pool is active on node-1")
     assert said in vg.works(two, "cat /run/said")
-    assert why in " ".join(vg.works(two, cluster.cli("audit")).split())
+    assert re.search(r"REFUSE .* node-1 .* thin_check", vg.works(two, cluster.cli("audit")))
     takes_over(vg, one, two, "node-1")
 
 
