@@ -232,9 +232,9 @@ class ComparedDisk:
         if not {*questions} <= {*self._entry.answers} or (self.matches_possible_copy and not untouched):
             self._entry = self._entry._replace(digest=digest, answers=questions)
         answered = [each for each in peers_at_start if self._has_answered(each)]
-        writers = {x.content.name or x.content.run for x in self._candidates()}
+        possible_writers = {x.content.name or x.content.run for x in self._candidates()}
         for peer in answered:
-            only_peer = len(writers) == 1 and peer.content.disk not in self.record.copies
+            only_peer = len(possible_writers) == 1 and peer.content.disk not in self.record.copies
             readings = self._readings.setdefault(peer.content.run, Readings())
             readings.add(self._digest_before_question, peer.content.digest, digest, only_peer=only_peer)
             self._record_outcome(peer)

@@ -30,7 +30,7 @@ class Readings:
     def add(self, before: str, theirs: str, after: str, *, only_peer: bool) -> None:
         """Add an answer, and this node's readings around it.
 
-        ``only_peer`` means that no other disk than theirs may be the one that is written.
+        ``only_peer`` means that a write to this disk can only have come through theirs.
         """
         self.digests = seen = [*(self.digests or [before]), theirs, after][-_MAX_READINGS:]
         self.peer_digest = theirs

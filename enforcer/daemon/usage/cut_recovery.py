@@ -140,10 +140,12 @@ class CutRecovery:
         """Clear a device's read-only flag. False if its disk is offline, and cannot be opened yet (sd_open in sd.c)."""
         try:
             read_only.set_read_only(self._disks, dev, read_only=False)
+        except FileNotFoundError:
+            pass
         except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ENXIO):
+            if error.errno != errno.ENXIO:
                 raise
-            return error.errno == errno.ENOENT or not self._disks.exists(dev)
+            return not self._disks.exists(dev)  # a deleted device has no flag left
         return True
 
     async def _reattach(self, removal: Removal) -> None:

@@ -77,13 +77,13 @@ def test_each_kind_of_use_stops_and_the_one_beside_it_goes_on(stack, what):
     check(story, stack=stack)
 
 
-def test_a_stopped_partition_stays_read_only_while_its_disk_is_offline_and_no_longer():
+def test_the_cut_of_a_partition_ends_only_when_its_offline_disk_is_back():
     def story(site):
         one, _ = site.nodes
         lost = hold(site, "mount")
         hold(site, "mount", disk=1)
         with confirmed(site):
-            works(site, "mount", 1)
+            assert works(site, "mount", 1)
         sleep(BOUND_S)
         block = one.boot.kernel.block
         with one.conditions.under(Fault("disk-down", hits=1)):
