@@ -77,6 +77,18 @@ def test_each_kind_of_use_stops_and_the_one_beside_it_goes_on(stack, what):
     check(story, stack=stack)
 
 
+def test_a_raw_writer_on_the_other_member_stops_with_the_mirror():
+    def story(site):
+        hold(site, "mount")
+        hold(site, "open")
+        with confirmed(site):
+            assert works(site, "open", 1, disk=1)
+        sleep(BOUND_S)
+        assert not writable(site.nodes[0])
+
+    check(story, stack="md")
+
+
 def test_the_cut_of_a_partition_ends_only_when_its_offline_disk_is_back():
     def story(site):
         one, _ = site.nodes
