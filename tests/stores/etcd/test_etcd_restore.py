@@ -170,6 +170,22 @@ def test_a_node_that_joins_waits_for_a_live_one_but_not_with_what_it_uses_alread
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize(("in_use", "reason"), [(False, "for node-1 to confirm"), (True, "did not answer")])
+def test_a_timeout_is_put_down_to_the_join_only_if_the_request_has_waited_for_it(
+    server: EtcdServer, monkeypatch: pytest.MonkeyPatch, in_use: bool, reason: str
+) -> None:
+    async def scenario() -> None:
+        live, joiner = Node.of(server, "node-1"), Node.of(server, "node-2")
+        await join(live)
+        monkeypatch.setattr(joining, "ROUND_S", 3600.0)  # its last read stays recent
+        for _ in range(2):
+            await joiner.round()
+        denied = await joiner.store.acquire(frozenset({Claim(ResourceId("b"), in_use=in_use)}), {}, budget_s=0)
+        assert isinstance(denied, Denied) and reason in denied.reason and denied.waited_to_join is not in_use
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("sign", ["silence", "new session"])
 def test_a_node_that_was_away_grants_nothing_from_a_restored_copy(server: EtcdServer, monkeypatch, sign: str) -> None:
     """It has seen nothing that the copy lacks. A paused machine notices its absence only by its session."""
