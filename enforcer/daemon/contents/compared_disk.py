@@ -195,6 +195,13 @@ class ComparedDisk:
         """Compare again with the disks that have the same name."""
         self._forget(filter(self._shares_name, self._identical_peers()))
 
+    def doubt_blockers(self) -> None:
+        """Compare again with the blocking disks that count as the same, but have not taken its name.
+
+        Their nodes may have found otherwise, and then nothing else would end the block.
+        """
+        self._forget(x for x in self._identical_peers() if x in self.blockers and not self._shares_name(x))
+
     def needs_reading(self, *, also_if_stuck: bool) -> bool:
         """Return True if a question or an answer is waiting for a reading."""
         answered = (self._readings.get(x.content.run, Readings()) for x in self.peers if self._has_answered(x))

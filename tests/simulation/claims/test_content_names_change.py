@@ -2,6 +2,7 @@
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from lab_claims import fence
@@ -9,8 +10,10 @@ from lab_contents import SETTLE_S, attach, boot, mount, set_policy
 from lab_site import away, check, end
 
 from enforcer.daemon.claims.mobility import MobilityScanner
+from enforcer.daemon.contents.compared_disk import ComparedDisk
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
+from enforcer.daemon.contents.readings import ComparisonOutcome
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.leases.grant.acquirer import LeaseAcquirer
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
@@ -37,6 +40,30 @@ def test_a_mounted_copy_can_be_mounted_again_at_each_moment_while_it_loses_its_n
             assert Use(site, Step("fsconfig"), here).worked()
             sleep(0.1)
         assert copy.began
+
+    check(story)
+
+
+def test_a_copy_that_only_one_node_takes_for_the_same_disk_is_compared_again_for_a_caller(monkeypatch):
+    disks, on_snapshot = {}, ComparedDisk.on_snapshot
+
+    def note(disk, *args, **how):
+        disks[disk.record.lun] = disk
+        on_snapshot(disk, *args, **how)
+
+    monkeypatch.setattr(ComparedDisk, "on_snapshot", note)
+
+    def story(site):
+        here, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
+        assert mount(site, 0, here).began
+        sleep(2 * SETTLE_S)
+        mistaken = disks["node-node-1:vdb"]
+        (readings,) = mistaken._readings.values()
+        readings.outcome, readings.peer_digest = ComparisonOutcome.SAME, mistaken.peers[0].content.digest
+        mistaken.record = replace(mistaken.record, copies=(), claimed=False)
+        sleep(SETTLE_S)
+        assert mistaken.blockers
+        assert mount(site, 1, there).began, site.nodes[1].refusals
 
     check(story)
 
