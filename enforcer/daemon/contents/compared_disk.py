@@ -195,12 +195,14 @@ class ComparedDisk:
         """Compare again with the disks that have the same name."""
         self._forget(filter(self._shares_name, self._identical_peers()))
 
-    def doubt_blockers(self) -> None:
-        """Compare again with the blocking disks that count as the same, but have not taken its name.
+    def doubt_blockers(self) -> bool:
+        """Compare again with the blockers that count as the same, but lack its name; return False if there is none.
 
         Their nodes may have found otherwise, and then nothing else would end the block.
         """
-        self._forget(x for x in self._identical_peers() if x in self.blockers and not self._shares_name(x))
+        doubted = [x for x in self._identical_peers() if x in self.blockers and not self._shares_name(x)]
+        self._forget(doubted)
+        return bool(doubted)
 
     def needs_reading(self, *, also_if_stuck: bool) -> bool:
         """Return True if a question or an answer is waiting for a reading."""

@@ -319,7 +319,7 @@ class DiskComparer:
             if not self._store.adopted and await self._lifetimes.inherit(each):  # the boot cannot wait for the store
                 await self._apply()
             if reason := self._uncertainty_of(each):
-                _doubt_blockers(each)
+                _doubt_if_due(each)
                 return reason
         return None
 
@@ -405,11 +405,10 @@ def _must_wait(each: TrackedDisk) -> bool:
     return not (record.name or record.claimed) and (record.contested or is_node_only(each.own.lun))
 
 
-def _doubt_blockers(each: TrackedDisk) -> None:
+def _doubt_if_due(each: TrackedDisk) -> None:
     """Compare a disk with its blockers again, but not so often that waiting callers keep it from agreeing on a name."""
-    if each.publishable and each.publishable.blockers and _now_s() >= each.doubted_s + REREAD_S:
+    if each.publishable and _now_s() >= each.doubted_s + REREAD_S and each.publishable.doubt_blockers():
         each.doubted_s = _now_s()
-        each.publishable.doubt_blockers()
 
 
 def _is_withdrawing_claim(disk: ComparedDisk) -> bool:

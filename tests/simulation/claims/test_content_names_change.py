@@ -2,7 +2,6 @@
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 from lab_claims import fence
@@ -44,26 +43,28 @@ def test_a_mounted_copy_can_be_mounted_again_at_each_moment_while_it_loses_its_n
     check(story)
 
 
-def test_a_copy_that_only_one_node_takes_for_the_same_disk_is_compared_again_for_a_caller(monkeypatch):
-    disks, on_snapshot = {}, ComparedDisk.on_snapshot
+@pytest.mark.parametrize("caller_after_s", [0, SETTLE_S])
+def test_a_copy_that_only_one_node_takes_for_the_same_disk_is_mounted(monkeypatch, caller_after_s):
+    record_outcome, content, mistakes = ComparedDisk._record_outcome, ComparedDisk.content, []
 
-    def note(disk, *args, **how):
-        disks[disk.record.lun] = disk
-        on_snapshot(disk, *args, **how)
+    def err_once(disk, peer):
+        readings = disk._readings[peer.content.run]
+        if not mistakes and disk.record.lun == "node-node-1:vdb" and readings.outcome is ComparisonOutcome.COPIES:
+            readings.outcome = ComparisonOutcome.SAME
+            mistakes.append(disk)
+        record_outcome(disk, peer)
 
-    monkeypatch.setattr(ComparedDisk, "on_snapshot", note)
+    monkeypatch.setattr(ComparedDisk, "_record_outcome", err_once)
+    monkeypatch.setattr(ComparedDisk, "content", lambda disk: content(disk)._replace(same=()))  # each node decides
 
     def story(site):
-        here, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
-        assert mount(site, 0, here).began
-        sleep(2 * SETTLE_S)
-        mistaken = disks["node-node-1:vdb"]
-        (readings,) = mistaken._readings.values()
-        readings.outcome, readings.peer_digest = ComparisonOutcome.SAME, mistaken.peers[0].content.digest
-        mistaken.record = replace(mistaken.record, copies=(), claimed=False)
-        sleep(SETTLE_S)
-        assert mistaken.blockers
-        assert mount(site, 1, there).began, site.nodes[1].refusals
+        one, two = site.nodes
+        assert mount(site, 0, attach(one, TemplateLun(7))).began
+        sleep(4)
+        copy = attach(two, TemplateLun(8))
+        sleep(caller_after_s)
+        assert not caller_after_s or mistakes[0].blockers
+        assert mount(site, 1, copy).began and mistakes, two.refusals
 
     check(story)
 
