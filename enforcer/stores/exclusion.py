@@ -257,6 +257,11 @@ def needs_takeover(held: HeldLease) -> bool:
     return gone and held.lease.mode is not Mode.PR
 
 
+def needs_join(claims: Iterable[Claim]) -> bool:
+    """Return True if a grant must wait until this node has joined. A wait would not stop a use that has begun."""
+    return not all(claim.in_use for claim in claims)
+
+
 def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, preempts: bool = False) -> Ruling:
     """Check the wanted set against all leases on its LUNs (more do no harm).
 

@@ -154,7 +154,7 @@ ERRNO = (
         "A store out of reach grants nothing.",
         "enforcer/stores/etcd/store.py",
         "        except TimeoutError:\n"
-        "            if self._joining is not None and self._joining.is_waiting and _needs_join(claims):\n"
+        "            if self._joining is not None and self._joining.is_waiting and needs_join(claims):\n"
         '                return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try '
         'again", waited_to_join=True)\n'
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'

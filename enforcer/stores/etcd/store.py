@@ -99,6 +99,7 @@ from enforcer.stores.exclusion import (
     guarantee_for_modes,
     judge,
     merge_by_resource,
+    needs_join,
     stays_clean,
     weakest_guarantee,
 )
@@ -222,7 +223,7 @@ class EtcdStore(
             async with asyncio.timeout(budget_s):
                 return await self._acquire(claims, facts, budget_s)
         except TimeoutError:
-            if self._joining is not None and self._joining.is_waiting and _needs_join(claims):
+            if self._joining is not None and self._joining.is_waiting and needs_join(claims):
                 return Denied(LeaseStatus.UNKNOWN, self._joining.wait_reason, remedy="try again", waited_to_join=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(LeaseStatus.UNKNOWN, reason, remedy="enforcer doctor")
@@ -256,7 +257,7 @@ class EtcdStore(
                 return make_refusal(ruling.blocking)
             if token := ruling.reusable_token(self._confirmed.tokens):
                 return self._record_grant(ruling, token, tuple(ruling.mine[r] for r in ruling.wanted))
-            if self._joining is not None and not self._joining.joined and _needs_join(claims):
+            if self._joining is not None and not self._joining.joined and needs_join(claims):
                 await self._joining.wait_until_joined(self._refresh_join)
                 continue
             unchanged = [if_unwritten_since(subtree, snapshot.revision) for subtree in subtrees]
@@ -502,8 +503,3 @@ class EtcdStore(
         grant makes us read again, which costs time and nothing else.
         """
         return [self._layout.subtree(lun) for lun in luns] if len(luns) <= BATCH else [self._layout.resources]
-
-
-def _needs_join(claims: Collection[Claim]) -> bool:
-    """Return True if a grant must wait for the join handshake. A wait would not stop a use that has begun."""
-    return not all(claim.in_use for claim in claims)

@@ -27,7 +27,7 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.model.lease_facts import trim_facts
 from enforcer.stores.etcd.records import utc_now
-from enforcer.stores.exclusion import Ruling, check_released, nearby_records, without
+from enforcer.stores.exclusion import Ruling, check_released, nearby_records, needs_join, without
 from enforcer.stores.kubernetes import clean_releases
 from enforcer.stores.kubernetes.parts import StoreParts
 from enforcer.stores.kubernetes.records import DiskLease, StoreState
@@ -42,16 +42,17 @@ class KubernetesGrants:
     def __init__(self, parts: StoreParts) -> None:
         self._parts, self._disks, self._own = parts, parts.disk_leases, parts.own
         self._known_tokens: dict[ResourceId, int] = {}  # tokens that this process has handed out
-        self.is_waiting = False  # the last try has found that this node joins
 
-    async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str]) -> Granted | Denied:
-        """Try until the store decides. Raises LeaseLost."""
+    async def acquire(
+        self, claims: frozenset[Claim], facts: Mapping[str, str], joining: asyncio.Event
+    ) -> Granted | Denied:
+        """Try until the store decides. ``joining`` is set while this call waits for the join. Raises LeaseLost."""
         luns, readiness, pause_s = sorted({claim.resource.lun for claim in claims}), self._parts.readiness, 0.02
         while True:
-            self.is_waiting = False
+            joining.clear()
             state = await readiness.check()
-            if readiness.join_wait_reason and not all(claim.in_use for claim in claims):
-                self.is_waiting = True
+            if readiness.join_wait_reason and needs_join(claims):
+                joining.set()
                 while readiness.join_wait_reason:  # noqa: ASYNC110, no event signals it
                     await asyncio.sleep(POLL_S)
                 continue

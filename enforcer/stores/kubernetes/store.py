@@ -124,12 +124,13 @@ class KubernetesStore(
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
             return Denied(LeaseStatus.UNKNOWN, "nothing was asked for")
+        joining = asyncio.Event()
         try:
             async with asyncio.timeout(budget_s):
-                return await self._grants.acquire(claims, facts)
+                return await self._grants.acquire(claims, facts, joining)
         except TimeoutError:
             self._reader.sweep_soon()
-            if self._grants.is_waiting and (why := self.join_wait_reason):
+            if joining.is_set() and (why := self.join_wait_reason):
                 remedy = "try again" if self.readiness.reached_since_ns() else f"try again; {WEBHOOK}"
                 return Denied(LeaseStatus.UNKNOWN, why, remedy=remedy, waited_to_join=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"

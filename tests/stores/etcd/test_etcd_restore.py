@@ -171,7 +171,7 @@ def test_a_node_that_joins_waits_for_a_live_one_but_not_with_what_it_uses_alread
 
 
 @pytest.mark.parametrize(("in_use", "reason"), [(False, "for node-1 to confirm"), (True, "did not answer")])
-def test_a_timeout_is_put_down_to_the_join_only_if_the_request_has_waited_for_it(
+def test_a_timeout_is_put_down_to_the_join_only_if_the_request_needs_it(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch, in_use: bool, reason: str
 ) -> None:
     async def scenario() -> None:

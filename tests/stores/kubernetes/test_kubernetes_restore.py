@@ -12,7 +12,8 @@ from lab_asking import play
 from lab_kubernetes import KubernetesCluster, refused, sweep, until_gone
 from lab_late import kept_back
 
-from enforcer.model.lease import LeaseStatus
+from enforcer.model.disks.resource import ResourceId
+from enforcer.model.lease import Claim, Granted, LeaseStatus
 from enforcer.stores.kubernetes import rebuild
 from enforcer.stores.kubernetes import session as kubernetes_session
 from enforcer.stores.rebuilding import RebuildReport
@@ -72,6 +73,21 @@ def records_of(c):
     return [
         x for kind in ("diskleases", "nodesessions", "nodedisks", "storestates") for x in c.admin("GET", kind)["items"]
     ]
+
+
+def test_a_request_that_waits_for_the_join_says_so_while_a_running_use_gets_its_lease(own_cluster):
+    async def scenario(c):
+        c.ttl_s = 30
+        new = await c.boot("node-1")
+        new.store.readiness.join_s = 600
+        waiting = asyncio.create_task(new.take("a", budget_s=2))
+        while not waiting.done():
+            in_use = frozenset({Claim(ResourceId("b"), in_use=True)})
+            assert isinstance(await new.store.acquire(in_use, {}, budget_s=30), Granted)
+            await asyncio.wait({waiting}, timeout=0.3)
+        assert waiting.result().waited_to_join
+
+    play(own_cluster, scenario)
 
 
 @pytest.mark.parametrize("way", ["snapshot", "snapshot with bumped revision"])

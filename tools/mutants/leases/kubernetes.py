@@ -124,8 +124,8 @@ MUTANTS = (
         "new-node-grants-at-once",
         "A new node waits until the others could stop a restored store.",
         f"{CODE}/grants.py",
-        "if readiness.join_wait_reason and not",
-        "if False and not",
+        "if readiness.join_wait_reason and needs_join",
+        "if False and needs_join",
         f"{TESTS}_restore.py::test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_new_node",
     ),
     Mutant(

@@ -70,7 +70,7 @@ MUTANTS = (
         "granted-before-joining",
         "A node that was away waits for the others before its first grant.",
         "enforcer/stores/etcd/store.py",
-        "not self._joining.joined and _needs_join(claims):",
+        "not self._joining.joined and needs_join(claims):",
         "False:",
         RESTORE,
     ),
