@@ -17,7 +17,7 @@ from tools.simulation.etcd import ROOT
 from tools.simulation.judges import messages
 from tools.simulation.judges.stops import BOUND_S
 from tools.simulation.play import play
-from tools.simulation.scheduler import sleep, until
+from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 
 
@@ -103,6 +103,7 @@ def test_the_cut_of_a_partition_ends_only_when_its_offline_disk_is_back():
             end(lost)
             sleep(5)
             assert "cut-over" not in kinds(one)
+            assert sum("sda1 stays read-only until its disk is online" in line for line in world.trace) == 1
             block.set_down(block.disks()[0], False)
         assert until(lambda: "cut-over" in kinds(one), 5)
 
