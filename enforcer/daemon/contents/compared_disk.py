@@ -195,14 +195,12 @@ class ComparedDisk:
         """Compare again with the disks that have the same name."""
         self._forget(filter(self._shares_name, self._identical_peers()))
 
-    def doubt_blockers(self) -> bool:
-        """Compare again with the blockers that count as the same, but lack its name; return False if there is none.
+    def doubt_blockers(self) -> None:
+        """Compare again with the blockers that count as the same, but lack this disk's name.
 
         Their nodes may have found otherwise, and then nothing else would end the block.
         """
-        doubted = [x for x in self._identical_peers() if x in self.blockers and not self._shares_name(x)]
-        self._forget(doubted)
-        return bool(doubted)
+        self._forget(x for x in self._identical_peers() if x in self.blockers and not self._shares_name(x))
 
     def needs_reading(self, *, also_if_stuck: bool) -> bool:
         """Return True if a question or an answer is waiting for a reading."""

@@ -32,6 +32,7 @@ from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 _RECENT_S = 2 * ROUND_S  # shorter than any session, so no other node has taken this one for silent since
+_AGREEMENT_S = 2 * ROUND_S  # after an equal reading, the other node has taken the name by then
 _QUICK_S = 0.3  # between two rounds, while questions and answers go to and fro
 _PERMIT_S = 0.1  # a caller that was permitted has passed the guard by then
 _WRITE_S = 0.5  # then the round goes on beside the write
@@ -319,7 +320,8 @@ class DiskComparer:
             if not self._store.adopted and await self._lifetimes.inherit(each):  # the boot cannot wait for the store
                 await self._apply()
             if reason := self._uncertainty_of(each):
-                _doubt_if_due(each)
+                if each.publishable and _now_s() >= each.read_s + _AGREEMENT_S:
+                    each.publishable.doubt_blockers()
                 return reason
         return None
 
@@ -403,12 +405,6 @@ def _must_wait(each: TrackedDisk) -> bool:
         return is_node_only(each.own.lun) and not (each.is_read or each.own.is_apart)
     record = disk.record
     return not (record.name or record.claimed) and (record.contested or is_node_only(each.own.lun))
-
-
-def _doubt_if_due(each: TrackedDisk) -> None:
-    """Compare a disk with its blockers again, but not so often that waiting callers keep it from agreeing on a name."""
-    if each.publishable and _now_s() >= each.doubted_s + REREAD_S and each.publishable.doubt_blockers():
-        each.doubted_s = _now_s()
 
 
 def _is_withdrawing_claim(disk: ComparedDisk) -> bool:

@@ -47,7 +47,6 @@ class TrackedDisk:
     touched: bool = False  # this node has used it since the last reading began
     written: int | None = None  # sectors, when the last reading began
     read_s: float = -math.inf
-    doubted_s: float = -math.inf  # when a caller last had its blockers compared again
     reading: asyncio.Task[None] | None = None
 
     @property

@@ -69,6 +69,20 @@ def test_a_copy_that_only_one_node_takes_for_the_same_disk_is_mounted(monkeypatc
     check(story)
 
 
+def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdict(monkeypatch):
+    doubts = []
+    monkeypatch.setattr(ComparedDisk, "doubt_blockers", lambda disk: doubts.append(disk.record))
+
+    def story(site):
+        (one, two), lun = site.nodes, TemplateLun()
+        assert mount(site, 0, attach(one, lun)).began
+        sleep(4)
+        assert mount(site, 1, attach(two, lun)).error and "in use on node-0" in two.refusals[0]
+        assert not doubts
+
+    check(story)
+
+
 def test_a_shared_disk_stays_closed_when_the_rule_for_its_partition_goes():
     def story(site):
         (one, two), lun = site.nodes, TemplateLun()
