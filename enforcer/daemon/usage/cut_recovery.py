@@ -62,7 +62,7 @@ class CutRecovery:
         self._devices, self._disks, self._run_dir, self._busy, self._notice = devices, disks, run_dir, busy, notice
         self._reconfigure = reconfigure
         self._cut: frozenset[str] = frozenset()
-        self._offline: set[DevNum] = set()  # reported as read-only for that reason
+        self._reported_offline: set[str] = set()  # the numbers of devices that stay read-only for that reason
         self._missing: dict[Removal, tuple[int, int]] = {}  # -> tries so far, and the time of the next one
 
     async def run(self) -> None:
@@ -122,11 +122,11 @@ class CutRecovery:
             return
         for device in (each for each in devices_above if str(each.dev) in flags):  # another may have got the number
             if not await asyncio.to_thread(self._make_writable, device.dev):
-                if device.dev not in self._offline:
+                if str(device.dev) not in self._reported_offline:
                     log.warning("%s stays read-only until its disk is online", device.name)
-                self._offline.add(device.dev)
+                self._reported_offline.add(str(device.dev))
                 return
-            self._offline.discard(device.dev)
+        self._reported_offline -= flags
         for removal in tables:  # first, so that multipathd may take the paths as they come
             removals.delete_removal(self._run_dir, removal)
         deleted = (each for each in removed if each.kind in (Kind.DISK, Kind.CONTROLLER) and each.address)
