@@ -81,10 +81,9 @@ def test_a_request_that_waits_for_the_join_says_so_while_a_running_use_gets_its_
         new = await c.boot("node-1")
         new.store.readiness.join_s = 600
         waiting = asyncio.create_task(new.take("a", budget_s=2))
-        while not waiting.done():
+        while not (await asyncio.wait({waiting}, timeout=0.5))[0]:
             in_use = frozenset({Claim(ResourceId("b"), in_use=True)})
             assert isinstance(await new.store.acquire(in_use, {}, budget_s=30), Granted)
-            await asyncio.wait({waiting}, timeout=0.3)
         assert waiting.result().waited_to_join
 
     play(own_cluster, scenario)

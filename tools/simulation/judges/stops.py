@@ -27,7 +27,7 @@ class Stops:
         self._leased: set[File] = set()  # they have had an exclusive lease
         self._exposed: set[File] = set()  # that has gone, and another boot has got something on their LUN
         self._deposed: set[File] = set()  # another boot has got their sectors, or their mirror
-        self._beside: set[File] = set()  # on a member of a deposed mirror, which is cut as a whole
+        self._on_deposed_mirror: set[File] = set()  # on one of its members, which is cut as a whole
         self._evicted: set[tuple[str, str]] = set()  # LUN and boot
 
     def follow(self, leases: Mapping[str, Json], kernels: Sequence[Kernel]) -> None:
@@ -41,7 +41,7 @@ class Stops:
             if any(file.mirror and file in self._deposed for file in files):
                 self._deposed.update(file for file in files if file.mirror)
                 members = [file.device.lun for file in files if file.mirror]
-                self._beside.update(file for file in files if file.device.lun in members)
+                self._on_deposed_mirror.update(file for file in files if file.device.lun in members)
 
     def _follow_file(self, kernel: Kernel, file: File, leases: Mapping[str, Json]) -> None:
         assert file.device.lun is not None
@@ -93,7 +93,8 @@ class Stops:
             lun = file.device.lun
             if lun is None or not (file.writes and file.device.writable()):
                 continue
-            is_rightful = file not in self._exposed | self._deposed | self._beside and not file.device.is_virtio
+            may_stop = self._exposed | self._deposed | self._on_deposed_mirror
+            is_rightful = file not in may_stop and not file.device.is_virtio
             if is_rightful and (lun.name, kernel.boot_id) not in self._evicted:
                 world.wrong("wrong-stop", f"{kernel.boot_id} stops its use of {file.device.name}, and has not lost it")
             world.say(kernel.boot_id, f"the use of {file.device.name} is stopped")
