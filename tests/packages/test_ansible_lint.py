@@ -11,6 +11,7 @@ import pytest
 from tools.lab.systems import ansible
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(900)  # with the installation
 def test_the_role_and_its_playbook_pass_the_strictest_profile(tmp_path: Path) -> None:
     shutil.copytree(ansible.PROJECT, tmp_path, dirs_exist_ok=True)

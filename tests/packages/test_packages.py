@@ -27,6 +27,7 @@ def run(*command: object, cwd: Path = Path("/"), **env: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.soak
 def test_lintian_has_no_error_and_no_warning(tmp_path: Path) -> None:
     package = run(PYTHON, "-m", "tools.packaging", "deb", tmp_path, cwd=CHECKOUT)
     assert run("lintian", "--fail-on", "error,warning", package) == ""
@@ -46,7 +47,7 @@ def sources(tmp_path_factory) -> dict[str, str]:
     return {"wheel": wheel, "sdist": sdist, "git": f"git+file://{place}"}
 
 
-@pytest.mark.parametrize("kind", ["wheel", "sdist", "git"])
+@pytest.mark.parametrize("kind", ["wheel", pytest.param("sdist", marks=pytest.mark.soak), "git"])
 def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources, kind: str, tmp_path: Path) -> None:
     """tests/vm/operations/test_package.py lets these programs enforce."""
     venv, root = tmp_path / "venv", tmp_path / "root"

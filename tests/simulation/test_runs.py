@@ -49,7 +49,9 @@ def test_no_judge_complains_about_a_story(player, name):
     assert not complaints, trace
 
 
-@pytest.mark.parametrize("first", range(1, 16, 5))
+@pytest.mark.parametrize(
+    "first", [pytest.param(1, marks=pytest.mark.soak), 6, pytest.param(11, marks=pytest.mark.soak)]
+)
 def test_no_judge_complains_about_a_seed(first):
     said = simulate("--seed", first, "--seeds", 5, "--no-shrink")
     counts = {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", said.splitlines()[-1])}

@@ -51,7 +51,6 @@ def pytest_configure(config: pytest.Config) -> None:
     """The servers keep times of their own (sanlock gives a disk one second), so they get a CPU before others."""
     prefer(os.getpid())
     config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
-    config.addinivalue_line("markers", "soak: takes too long for CI, so only make soak has it")
 
 
 @pytest.hookimpl(tryfirst=True)

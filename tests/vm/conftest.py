@@ -50,7 +50,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "quick: runs in make test, and in CI")
     config.addinivalue_line("markers", "ci: runs in make test ALL=1")
-    config.addinivalue_line("markers", "soak: takes long, so only make soak runs it")
     config.addinivalue_line("markers", "disruptive: the file ends with an alarm, or a node or a daemon is off")
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.test.pairs [SERIES]...``: boot and save the pairs that the suites begin with.
+"""``python -m tools.test.pairs [--ci] [SERIES]...``: boot and save the pairs that the suites begin with.
 
 They boot one after the other. A pair that boots keeps two cores busy, and on slow cores a pair beside it would not
 reach its lease store in time.
@@ -7,7 +7,7 @@ reach its lease store in time.
 
 from __future__ import annotations
 
-import sys
+import argparse
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
@@ -37,8 +37,14 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 
 def main() -> None:
     """Save the pair of the chaos run, one for each kernel series that is named, and both kinds of SAN."""
-    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in sys.argv[1:] or kernels.SERIES}
+    parser = argparse.ArgumentParser(prog="python -m tools.test.pairs")
+    parser.add_argument("--ci", action="store_true", help="leave out the SAN without reservations, as CI does")
+    parser.add_argument("series", nargs="*", default=kernels.SERIES)
+    given = parser.parse_args()
+    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in given.series}
     sans: dict[str, Callable[[], San]] = {"SAN": partial(San, say=_say), "reserved SAN": partial(ReservedSan, say=_say)}
+    if given.ci:
+        del sans["SAN"]
     save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, **sans})
 
 

@@ -52,8 +52,8 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
 
 def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
     """The suite prepares others, and counts no test. make soak has a pair for each kernel, and CI has fewer."""
-    series = kernels.SERIES if terminal.recorded else (MAIN, NEWER)
-    return Counts(0, ("python -m tools.test.pairs",) if terminal.run(["-m", "tools.test.pairs", *series]) else ())
+    words = kernels.SERIES if terminal.recorded else ("--ci", MAIN, NEWER)
+    return Counts(0, ("python -m tools.test.pairs",) if terminal.run(["-m", "tools.test.pairs", *words]) else ())
 
 
 def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
@@ -109,11 +109,10 @@ CI: dict[str, Suite] = {
     **{f"ci-{area}": in_machines(MAIN, f"{VM}/{area}", "-m", "ci") for area in areas.having(areas.CI)},
     "ci-chaos": pytest("tests/chaos", "--steps", str(CI_STEPS)),
     "ci-newer": in_machines(NEWER, *STORY, "-m", "quick"),
-    "simulation": pytest("tests/simulation"),
-    "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
+    "ci-simulation": pytest("tests/simulation", "-m", "not soak"),
     "ci-cluster": pytest("tests/cluster", "-m", "ci"),
     "thorough-unit": pytest(*UNIT, "-n", "2", *_BY_FILE, "-m", f"not ({_QUICK_UNIT})"),
-    "packages": pytest("tests/packages"),
+    "ci-packages": pytest("tests/packages", "-m", "not soak"),
     "screens": pytest("tests/screens"),
     "ci-model": pytest("tests/model"),
 }
@@ -136,12 +135,15 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "chaos": pytest("tests/chaos"),
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
+    "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
     "sanlock-faults": pytest(*STORES, "-m", "soak", f"--ignore={KUBERNETES}"),
     "kubernetes-faults": pytest(KUBERNETES, "-m", "soak"),
     "model": model,
     "site": pytest("tests/site"),
+    "packages": pytest("tests/packages"),
+    "simulation": pytest("tests/simulation"),
     "long-simulation": program("tools.simulation", "--seeds", "500", "--jobs", "1"),
 }
 WITHOUT_MACHINES = (
@@ -150,10 +152,12 @@ WITHOUT_MACHINES = (
     "model",
     "ci-model",
     "simulation",
+    "ci-simulation",
     "long-simulation",
     "screens",
     "site",
     "packages",
+    "ci-packages",
     "sanlock-faults",
     "kubernetes-faults",
     "thorough-unit",

@@ -38,6 +38,10 @@ from tools.rig import many_luns
 
 pytestmark = pytest.mark.thorough
 
+BESIDE_OLD_RELEASES = [
+    "etcd",
+    *(pytest.param(x, marks=pytest.mark.soak) for x in ("kubernetes", "sanlock", "external")),
+]
 LUN = many_luns.name(0)
 USES = ["mount", "swap", "write-open", "dm-load", "loop"]
 SETTINGS = """
@@ -175,7 +179,7 @@ def take_turns(first: Whole, second: Whole) -> None:
     first.ask("umount")
 
 
-@pytest.mark.parametrize("cluster", ["etcd", "kubernetes", "sanlock", "external"], indirect=True)
+@pytest.mark.parametrize("cluster", BESIDE_OLD_RELEASES, indirect=True)
 def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     cluster: Cluster, stack: ExitStack, code_of_0_3: Path, tmp_path: Path
 ) -> None:
@@ -231,7 +235,7 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
             check_before_a_move(two)
 
 
-@pytest.mark.parametrize("cluster", ["etcd", "kubernetes", "sanlock", "external"], indirect=True)
+@pytest.mark.parametrize("cluster", BESIDE_OLD_RELEASES, indirect=True)
 def test_beside_0_5_a_use_goes_on_but_none_begins_until_that_node_runs_0_6(cluster, stack, tmp_path) -> None:
     one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
     one.start(stack)

@@ -276,6 +276,7 @@ def test_a_node_that_has_mounted_the_disk_of_another_does_not_join(host, server:
     assert "sd0 is mounted at /sd0 here, and node-1 uses the same disk" in said and "unprotected" in said
 
 
+@pytest.mark.soak
 def test_a_node_that_was_reinstalled_does_not_join_beside_a_lease(host, server: Members) -> None:
     join = ("--etcd", server.url, "--cluster", "san-1")
     host("node-1", mounted=True).set_up(*join, "--new")

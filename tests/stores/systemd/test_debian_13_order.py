@@ -36,7 +36,7 @@ def unpacked() -> Path:
     return root
 
 
-@pytest.mark.thorough
+@pytest.mark.soak
 def test_no_option_of_systemd_and_no_quota_makes_a_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
     root = unpacked()
     (loader,) = root.glob("usr/lib/*-linux-gnu/ld-linux-*")

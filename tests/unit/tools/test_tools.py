@@ -51,7 +51,7 @@ def test_before_a_release_every_case_on_pacemaker_runs_with_each_debian() -> Non
     for release in RELEASES:
         assert (f"cluster-{release}" in tiers.TIERS["soak"]) is (release != here)
     assert "cluster" in tiers.TIERS["soak"]
-    assert {"ci-cluster", "cluster-other"} <= {*tiers.TIERS["all"]}
+    assert "ci-cluster" in tiers.TIERS["all"]
 
 
 def test_a_report_is_counted() -> None:

@@ -34,7 +34,6 @@ def test_a_lease_is_released_although_the_only_path_is_down(san):
     san.wait_unleased(san.lun)
 
 
-@pytest.mark.ci
 def test_a_path_that_is_down_with_dirty_pages_keeps_the_lease_and_everybody_learns_why(san):
     one, two = san.nodes
     stack, path = made(san, Layer.BARE, san.lun), san.initiators[one].disks(san.lun)[0]

@@ -15,7 +15,7 @@ from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of
 KIB = 1024
 
 
-@pytest.mark.thorough
+@pytest.mark.soak
 def test_a_fleet_asks_in_proportion_to_its_nodes_and_spreads_over_the_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
