@@ -61,6 +61,7 @@ def complaints(mistake, stack, takeover):
         ("lost-member", "md", "reserve"),
         ("holder-without-takeover", "disks", "cut"),
         ("standby-without-takeover", "btrfs", "reserve"),
+        ("standby-without-takeover", "multipath", "reserve"),
         ("rule-for-a-caller", "disks", "none"),
         ("rule-for-a-type", "multipath", "reserve"),
     ],

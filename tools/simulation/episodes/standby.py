@@ -10,6 +10,7 @@ from functools import partial
 
 from tools.simulation.conditions import Fault
 from tools.simulation.episodes import acts
+from tools.simulation.judges import messages
 from tools.simulation.judges.quiet import QUIET_S, Attempt, fail, settle, until_joined
 from tools.simulation.scheduler import sleep, world
 from tools.simulation.site import Site
@@ -27,7 +28,10 @@ def warns_of_standby(site: Site) -> bool:
     """Tell whether the status of node-0 has a warning that names a LUN, node-1 and a remedy."""
     found = site.nodes[0].boot.verb("status").get("data", {}).get("findings", ())
     return any(
-        (each["code"], each["severity"], each["subject"]) == ("standby-not-ready", "warning", "node-1")
+        (
+            (each["code"], each["severity"], each["subject"]) == ("standby-not-ready", "warning", "node-1")
+            or (each["code"] == "reservation-missing" and "node-1 sees it and reserves nothing" in each["message"])
+        )
         and any(lun.name in each["message"] for lun in site.luns)
         and each["remedy"]
         for each in found
@@ -58,7 +62,8 @@ def _without_takeover(number: int, site: Site, dice: random.Random) -> Iterator[
         sleep(QUIET_S)
         until_joined(site)
         if text != before:
-            yield
+            with node.conditions.under(Fault(messages.WITHOUT_TAKEOVER, hits=1)):
+                yield
 
 
 @contextlib.contextmanager

@@ -25,6 +25,7 @@ CUT = "cut"  # the revoker has taken a disk down, or deleted it
 UNATTACHED = "unattached"  # the node does not see a LUN yet
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
+WITHOUT_TAKEOVER = "without-takeover"  # its settings have neither a cut nor reservations
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
 NO_PR_HELPER = "no-pr-helper"  # the hypervisor forbids reservation commands
 RESIZED = "resized"  # a partition has another size in the kernel than in its table
@@ -65,6 +66,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is not handed over to .*: the lease store did not answer": _HELD_UP,
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved", CLAIMED, LAPSE),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
+    "no reservation is used: .* sees it and reserves nothing": (ANYWHERE + WITHOUT_TAKEOVER,),
     "no reservation is used: the system of .* lives on": (ANYWHERE + SYSTEM,),
     "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),
     "no reservation is used: the hypervisor has more paths": (HIDDEN_PATHS,),
