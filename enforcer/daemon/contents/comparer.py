@@ -245,6 +245,7 @@ class DiskComparer:
             waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
             contested = frozenset(x.own.lun for x, disk in self._disks() if disk.record.contested) & waiting
             nameless, noticed = self._own.nameless, self._noticed
+            await self._drop_caches_of_new_private_disks()
             self._renamed = {lun for lun, _ in names.items() ^ devices.content_names.items()}
             try:
                 if self._renamed:
@@ -255,6 +256,13 @@ class DiskComparer:
             await self._end_waits(noticed)
             await devices.classifier.reclassify(self._with_old_names())
         await self._write_soon()
+
+    async def _drop_caches_of_new_private_disks(self) -> None:
+        """Do what a grant does for a shared disk. Another node may have written while a reader kept the cache here."""
+        before = self._devices.other_nodes.comparison
+        opening = [x.own for x, disk in self._disks() if disk.is_private and before and x.own.lun in before.waiting]
+        if opening:
+            await self._own.drop_caches(opening)
 
     async def _rename(self, names: dict[str, str], interim: ComparisonProgress) -> None:
         if (left_s := self._kept_until_s - _now_s()) > 0:

@@ -18,8 +18,8 @@ from enforcer.model.disks.disk_content import is_content_name
 from enforcer.model.disks.resource import Device, DevNum, UseKind
 from enforcer.policy.match import MatchResult, match_device, rules_for_device
 from enforcer.policy.rules import Rule, RuleMode
-from enforcer.storage import sysfs
-from enforcer.storage.disk_access import DiskAccess, WaitPolicy
+from enforcer.storage import caches, sysfs
+from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
 from enforcer.storage.identity.fingerprints import Fingerprint, read_fingerprint
 from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.lvm.tables import is_internal
@@ -29,6 +29,7 @@ from enforcer.storage.usage.write_counts import WriteCounts
 
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
 _READ_WAIT = WaitPolicy(20.0)
+_DROP_WAIT = WaitPolicy(2.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +163,15 @@ class OwnDisks:
     def _is_mapped(self, device: Device) -> bool:
         above = {each.dev: each for each in self._devices.catalogue.above(device.dev)}
         return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
+
+    async def drop_caches(self, disks: Collection[OwnDisk]) -> None:
+        """Drop the cached blocks of those disks that are idle, and of their partitions. No map is opened."""
+        numbers = sorted(dev for disk in disks if not self.is_used(disk) for dev in disk.devices)
+        devices = (each.device for each in map(self._devices.known.get, numbers) if each)
+        plain = [each.dev for each in devices if not each.name.startswith("dm-")]
+        # It takes no I/O on an idle disk, so it fails only where nobody can open that.
+        drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in plain]
+        await self._disks.ask_batch(drops, in_order=0)
 
     async def read(self, disk: OwnDisk) -> Fingerprint:
         """Read it by the first path that works. No map is opened, because that would keep it from being removed.

@@ -6,7 +6,7 @@ import asyncio
 import pytest
 from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
-from lab_site import away, check, end
+from lab_site import ask, away, check, end
 
 from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.compared_disk import ComparedDisk
@@ -79,6 +79,23 @@ def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdi
         sleep(4)
         assert mount(site, 1, attach(two, lun)).error and "in use on node-0" in two.refusals[0]
         assert not doubts
+
+    check(story)
+
+
+def test_a_disk_that_becomes_private_loses_the_blocks_from_before_another_nodes_writes():
+    def story(site):
+        (one, two), lun = site.nodes, TemplateLun()
+        with away(two):
+            there = attach(two, lun)
+            first = mount(site, 0, attach(one, lun))
+            sleep(SETTLE_S)
+            end(first)
+            one.power_off()
+            assert there.outdated
+        sleep(SETTLE_S)
+        ask(two, "node-retire", node=one.name)
+        assert mount(site, 1, there).began
 
     check(story)
 
