@@ -84,7 +84,6 @@ ONE_LAB = ("--no-save",)  # no other suite of its tier needs the pair, and the n
 MAIN, *OTHERS = kernels.SERIES
 NEWER = ",".join(OTHERS)  # one pair, with one of them on each node
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
-ELSEWHERE = next(release for release in RELEASES if release != HERE)
 UNIT = ("tests/unit", "tests/compat")
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
@@ -135,7 +134,6 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "chaos": pytest("tests/chaos"),
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
-    "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
     "sanlock-faults": pytest(*STORES, "-m", "soak", f"--ignore={KUBERNETES}"),

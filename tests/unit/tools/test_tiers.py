@@ -24,7 +24,7 @@ from tools.test.suites import Counts
 pytestmark = pytest.mark.thorough
 
 RELEASED = """lint quick-unit quick-stores quick-story unit stores pairs vm-6.12 vm-6.18 vm-newest labs labs-6.18
-labs-newest story-6.12 story-6.18 story-newest debian long-volumes cluster cluster-other cluster-bookworm cluster-trixie
+labs-newest story-6.12 story-6.18 story-newest debian long-volumes cluster cluster-bookworm cluster-trixie
 sanlock model chaos long-chaos screens packages quick all soak vm"""
 
 
