@@ -182,7 +182,7 @@ class DiskComparer:
         if self._tracked.all:
             published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
             members = {each.holder.node for each in others}
-            for _, disk in self._disks():
+            for disk in await self._ready_to_settle():
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
                     disk.settle(content, members, self._leased)
                     disk.record = self._lifetimes.settled(disk.record, content, members)
@@ -190,6 +190,17 @@ class DiskComparer:
         self._tracked.end_absent_claims()
         await self._apply()
         self._schedule_next_round()
+
+    async def _ready_to_settle(self) -> list[ComparedDisk]:
+        """List the disks, except those that would become private with old blocks in their cache.
+
+        Another node may have written while a reader kept the cache here, and no grant will drop it.
+        """
+        disks = [*self._disks()]
+        opening = [x.own for x, disk in disks if _must_wait(x) and not disk.blockers]
+        dropped = await asyncio.gather(*map(self._own.drop_caches, opening))
+        stale = {own.lun for own, is_dropped in zip(opening, dropped, strict=True) if not is_dropped}
+        return [disk for each, disk in disks if each.own.lun not in stale]
 
     async def _read_peers(self, reader: StoreReader, others: Sequence[NodeRecord]) -> None:
         before, self._peer_entries = self._peer_entries, {}
@@ -245,7 +256,6 @@ class DiskComparer:
             waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
             contested = frozenset(x.own.lun for x, disk in self._disks() if disk.record.contested) & waiting
             nameless, noticed = self._own.nameless, self._noticed
-            await self._drop_caches_of_new_private_disks()
             self._renamed = {lun for lun, _ in names.items() ^ devices.content_names.items()}
             try:
                 if self._renamed:
@@ -256,13 +266,6 @@ class DiskComparer:
             await self._end_waits(noticed)
             await devices.classifier.reclassify(self._with_old_names())
         await self._write_soon()
-
-    async def _drop_caches_of_new_private_disks(self) -> None:
-        """Do what a grant does for a shared disk. Another node may have written while a reader kept the cache here."""
-        before = self._devices.other_nodes.comparison
-        opening = [x.own for x, disk in self._disks() if disk.is_private and before and x.own.lun in before.waiting]
-        if opening:
-            await self._own.drop_caches(opening)
 
     async def _rename(self, names: dict[str, str], interim: ComparisonProgress) -> None:
         if (left_s := self._kept_until_s - _now_s()) > 0:

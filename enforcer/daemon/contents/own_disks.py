@@ -29,7 +29,7 @@ from enforcer.storage.usage.write_counts import WriteCounts
 
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
 _READ_WAIT = WaitPolicy(20.0)
-_DROP_WAIT = WaitPolicy(2.0)
+_DROP_WAIT = WaitPolicy(1.0)  # the round waits, and the next one tries again
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,14 +164,16 @@ class OwnDisks:
         above = {each.dev: each for each in self._devices.catalogue.above(device.dev)}
         return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
 
-    async def drop_caches(self, disks: Collection[OwnDisk]) -> None:
-        """Drop the cached blocks of those disks that are idle, and of their partitions. No map is opened."""
-        numbers = sorted(dev for disk in disks if not self.is_used(disk) for dev in disk.devices)
-        devices = (each.device for each in map(self._devices.known.get, numbers) if each)
-        plain = [each.dev for each in devices if not each.name.startswith("dm-")]
-        # It takes no I/O on an idle disk, so it fails only where nobody can open that.
-        drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in plain]
-        await self._disks.ask_batch(drops, in_order=0)
+    async def drop_caches(self, disk: OwnDisk) -> bool:
+        """Drop the cached blocks of a disk and of all above it, upper ones first. Return False after a timeout.
+
+        A closed map has no cache. Any other error means that nobody can open the device.
+        """
+        stack = (each.device for each in map(self._devices.known.get, disk.devices) if each)
+        cached = [x for x in stack if not x.name.startswith("dm-") or self._disks.is_open(x.dev) is not False]
+        numbers = [x.dev for x in sorted(cached, key=lambda x: (len(x.below), x.dev), reverse=True)]
+        drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in numbers]
+        return not any(isinstance(each, TimeoutError) for each in await self._disks.ask_batch(drops))
 
     async def read(self, disk: OwnDisk) -> Fingerprint:
         """Read it by the first path that works. No map is opened, because that would keep it from being removed.

@@ -17,6 +17,7 @@ from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.leases.grant.acquirer import LeaseAcquirer
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.model.disks.resource import DevNum
+from enforcer.storage import caches
 from tools.rig import labels
 from tools.simulation.conditions import Fault
 from tools.simulation.machine.block import Device
@@ -83,7 +84,8 @@ def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdi
     check(story)
 
 
-def test_a_disk_that_becomes_private_loses_the_blocks_from_before_another_nodes_writes():
+@pytest.mark.parametrize("hangs_s", [0, 5])
+def test_a_disk_that_becomes_private_loses_the_blocks_from_before_another_nodes_writes(monkeypatch, hangs_s):
     def story(site):
         (one, two), lun = site.nodes, TemplateLun()
         with away(two):
@@ -94,8 +96,10 @@ def test_a_disk_that_becomes_private_loses_the_blocks_from_before_another_nodes_
             one.power_off()
             assert there.outdated
         sleep(SETTLE_S)
+        drop, delays = caches.flush_and_drop, iter([hangs_s])
+        monkeypatch.setattr(caches, "flush_and_drop", lambda *args: sleep(next(delays, 0)) or drop(*args))
         ask(two, "node-retire", node=one.name)
-        assert mount(site, 1, there).began
+        assert mount(site, 1, there).began, two.refusals
 
     check(story)
 

@@ -25,7 +25,7 @@ Mistake = Callable[[Site, random.Random], contextlib.AbstractContextManager[None
 
 
 def warns_of_standby(site: Site) -> bool:
-    """Tell whether the status of node-0 has a warning that names a LUN, node-1 and a remedy."""
+    """Tell whether the status of node-0 has a finding that names a LUN, node-1 and a remedy."""
     found = site.nodes[0].boot.verb("status").get("data", {}).get("findings", ())
     return any(
         (
