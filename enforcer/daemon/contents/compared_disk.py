@@ -39,7 +39,7 @@ class DiskRecord:
     uuids: str = ""
     name: str = ""
     claimed: bool = False  # with a name, the claim is being withdrawn; without one, the disk is private
-    contested: bool = False  # a node was blocking at the last check
+    contested: bool = False  # a node has blocked it, and it has got neither a claim nor a name since
     followed: bool = False  # this node has seen the writes of another one on it
     below_drbd: bool = False  # that cannot be seen while DRBD is down, if its metadata is on another disk
     sharers: tuple[str, ...] = ()  # the other nodes that have had the name
@@ -164,7 +164,8 @@ class ComparedDisk:
         if is_used and self.record.uuids and not self.record.name:
             self.record = replace(self.record, claimed=True)  # nothing can refuse a use that runs
         self.blockers = () if self.is_private else [x for x in self._candidates() if self._blocks(x, leased)]
-        self.record = replace(self.record, contested=bool(self.blockers) and not self.record.name)
+        is_contested = bool(self.blockers) or (self.record.contested and not self.record.claimed)
+        self.record = replace(self.record, contested=is_contested and not self.record.name)
 
     def settle(self, published: DiskContent, members: Collection[str], leased: Leased) -> None:
         """Decide after :meth:`on_snapshot`, from a snapshot that shows this node's entry.

@@ -182,7 +182,15 @@ class DiskComparer:
         if self._tracked.all:
             published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
             members = {each.holder.node for each in others}
-            for disk in await self._ready_to_settle():
+            disks, claimed = [*self._disks()], {x.disk for x in published.values() if x.claimed}
+            await self._tracked.drop_caches(
+                {
+                    x.own.lun
+                    for x, disk in disks
+                    if _must_wait(x) and not disk.blockers and disk.content().disk in claimed
+                }
+            )
+            for disk in (disk for each, disk in disks if not each.awaits_drop):
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
                     disk.settle(content, members, self._leased)
                     disk.record = self._lifetimes.settled(disk.record, content, members)
@@ -190,17 +198,6 @@ class DiskComparer:
         self._tracked.end_absent_claims()
         await self._apply()
         self._schedule_next_round()
-
-    async def _ready_to_settle(self) -> list[ComparedDisk]:
-        """List the disks, except those that would become private with old blocks in their cache.
-
-        Another node may have written while a reader kept the cache here, and no grant will drop it.
-        """
-        disks = [*self._disks()]
-        opening = [x.own for x, disk in disks if _must_wait(x) and not disk.blockers]
-        dropped = await asyncio.gather(*map(self._own.drop_caches, opening))
-        stale = {own.lun for own, is_dropped in zip(opening, dropped, strict=True) if not is_dropped}
-        return [disk for each, disk in disks if each.own.lun not in stale]
 
     async def _read_peers(self, reader: StoreReader, others: Sequence[NodeRecord]) -> None:
         before, self._peer_entries = self._peer_entries, {}
@@ -378,7 +375,7 @@ class DiskComparer:
             fencing = self._lifetimes.fence_remedies.get(peer.node, "") if is_of_boot else ""
             return DiskUncertainty(name, node=peer.node, is_silent=not peer.live, fence_remedy=fencing)
         if _must_wait(each):
-            return DiskUncertainty(name, is_unread=not each.is_read)
+            return DiskUncertainty(name, is_unread=each.awaits_drop or not each.is_read)
         if disk and disk.record.name and _now_s() > self._checked_s.get(disk.record.name, -math.inf) + _RECENT_S:
             return DiskUncertainty(name, has_name=True)
         return None

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
@@ -23,13 +24,14 @@ from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
 from enforcer.storage.identity.fingerprints import Fingerprint, read_fingerprint
 from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.lvm.tables import is_internal
-from enforcer.storage.paths import open_live
+from enforcer.storage.paths import is_down, open_live
 from enforcer.storage.read_only import is_read_only
 from enforcer.storage.usage.write_counts import WriteCounts
 
+log = logging.getLogger(__name__)
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
 _READ_WAIT = WaitPolicy(20.0)
-_DROP_WAIT = WaitPolicy(1.0)  # the round waits, and the next one tries again
+_DROP_WAIT = WaitPolicy(8.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,15 +167,19 @@ class OwnDisks:
         return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
 
     async def drop_caches(self, disk: OwnDisk) -> bool:
-        """Drop the cached blocks of a disk and of all above it, upper ones first. Return False after a timeout.
+        """Drop the cached blocks of a disk and of all above it, upper ones first. Return False if that fails.
 
-        A closed map has no cache. Any other error means that nobody can open the device.
+        A closed map has no cache, and nobody can use a device that is gone or down.
         """
         stack = (each.device for each in map(self._devices.known.get, disk.devices) if each)
         cached = [x for x in stack if not x.name.startswith("dm-") or self._disks.is_open(x.dev) is not False]
         numbers = [x.dev for x in sorted(cached, key=lambda x: (len(x.below), x.dev), reverse=True)]
         drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in numbers]
-        return not any(isinstance(each, TimeoutError) for each in await self._disks.ask_batch(drops))
+        failures = filter(None, await self._disks.ask_batch(drops))
+        error = next((x for x in failures if not (isinstance(x, FileNotFoundError) or is_down(x))), None)
+        if error:
+            log.info("%s stays closed, because its cached blocks could not be dropped: %r", disk.name, error)
+        return not error
 
     async def read(self, disk: OwnDisk) -> Fingerprint:
         """Read it by the first path that works. No map is opened, because that would keep it from being removed.

@@ -2,6 +2,7 @@
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
 import asyncio
+import errno
 
 import pytest
 from lab_claims import fence
@@ -84,20 +85,27 @@ def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdi
     check(story)
 
 
-@pytest.mark.parametrize("hangs_s", [0, 5])
-def test_a_disk_that_becomes_private_loses_the_blocks_from_before_another_nodes_writes(monkeypatch, hangs_s):
+@pytest.mark.parametrize(("takes_s", "failures", "serial"), [(0, 0, ""), (4, 0, ""), (0, 1, ""), (0, 0, "seen-here")])
+def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, takes_s, failures, serial):
+    drop, errors = caches.flush_and_drop, [OSError(errno.EMFILE, "too many open files")] * failures
+
+    def troubled_drop(*args):
+        sleep(takes_s)
+        if errors:
+            raise errors.pop()
+        drop(*args)
+
     def story(site):
         (one, two), lun = site.nodes, TemplateLun()
         with away(two):
-            there = attach(two, lun)
+            there = attach(two, lun, serial=serial)
             first = mount(site, 0, attach(one, lun))
             sleep(SETTLE_S)
             end(first)
             one.power_off()
             assert there.outdated
         sleep(SETTLE_S)
-        drop, delays = caches.flush_and_drop, iter([hangs_s])
-        monkeypatch.setattr(caches, "flush_and_drop", lambda *args: sleep(next(delays, 0)) or drop(*args))
+        monkeypatch.setattr(caches, "flush_and_drop", troubled_drop)
         ask(two, "node-retire", node=one.name)
         assert mount(site, 1, there).began, two.refusals
 
