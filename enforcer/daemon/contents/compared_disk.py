@@ -39,7 +39,7 @@ class DiskRecord:
     uuids: str = ""
     name: str = ""
     claimed: bool = False  # with a name, the claim is being withdrawn; without one, the disk is private
-    contested: bool = False  # a node has blocked it, and it has got neither a claim nor a name since
+    contested: bool = False  # a node has blocked or shared it, and it has got neither a claim nor a name since
     followed: bool = False  # this node has seen the writes of another one on it
     below_drbd: bool = False  # that cannot be seen while DRBD is down, if its metadata is on another disk
     sharers: tuple[str, ...] = ()  # the other nodes that have had the name
@@ -352,3 +352,5 @@ class ComparedDisk:
         self._forget(x for x in self.peers if self._outcome(x) is ComparisonOutcome.SAME)
         self._entry = self._entry._replace(run=self._new_nonce())
         self.record = replace(self.record, name="", claimed=self._is_used, followed=False, sharers=())
+        if not (self._is_used or is_node_only(self.record.lun)):  # the others wait for their claim in any case
+            self.record = replace(self.record, contested=True)

@@ -231,6 +231,8 @@ class DiskComparer:
         for each, disk in self._disks():
             is_needed = bool(self._peers) or not disk.is_private
             disk.on_snapshot(peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
+            if disk.blockers or disk.record.name:  # another node may write again
+                each.dropping = None
 
     def _disks(self) -> Iterator[tuple[TrackedDisk, ComparedDisk]]:
         return ((each, each.publishable) for each in self._tracked.all.values() if each.publishable)

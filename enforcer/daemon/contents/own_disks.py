@@ -169,17 +169,23 @@ class OwnDisks:
     async def drop_caches(self, disk: OwnDisk) -> bool:
         """Drop the cached blocks of a disk and of all above it, upper ones first. Return False if that fails.
 
-        A closed map has no cache, and nobody can use a device that is gone or down.
+        A closed map has no cache, and is not opened.
         """
         stack = (each.device for each in map(self._devices.known.get, disk.devices) if each)
         cached = [x for x in stack if not x.name.startswith("dm-") or self._disks.is_open(x.dev) is not False]
         numbers = [x.dev for x in sorted(cached, key=lambda x: (len(x.below), x.dev), reverse=True)]
         drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in numbers]
-        failures = filter(None, await self._disks.ask_batch(drops))
-        error = next((x for x in failures if not (isinstance(x, FileNotFoundError) or is_down(x))), None)
+        answers = zip(numbers, await self._disks.ask_batch(drops), strict=True)
+        error = next((x for dev, x in answers if x and not self._is_harmless(disk, dev, x)), None)
         if error:
             log.info("%s stays closed, because its cached blocks could not be dropped: %r", disk.name, error)
         return not error
+
+    def _is_harmless(self, disk: OwnDisk, dev: DevNum, error: Exception) -> bool:
+        """Return True if a drop has failed on a device that is gone or down, and is closed or one of several paths."""
+        is_spare = len(disk.paths) > 1 and any(path.dev == dev for path in disk.paths)
+        is_away = isinstance(error, FileNotFoundError) or is_down(error)
+        return is_away and (is_spare or self._disks.is_open(dev) is False)
 
     async def read(self, disk: OwnDisk) -> Fingerprint:
         """Read it by the first path that works. No map is opened, because that would keep it from being removed.

@@ -22,6 +22,7 @@ from enforcer.storage import caches
 from tools.rig import labels
 from tools.simulation.conditions import Fault
 from tools.simulation.machine.block import Device
+from tools.simulation.machine.disks import Disks
 from tools.simulation.machine.uses import Use
 from tools.simulation.scheduler import sleep
 from tools.simulation.steps import Step
@@ -85,9 +86,12 @@ def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdi
     check(story)
 
 
-@pytest.mark.parametrize(("takes_s", "failures", "serial"), [(0, 0, ""), (4, 0, ""), (0, 1, ""), (0, 0, "seen-here")])
-def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, takes_s, failures, serial):
-    drop, errors = caches.flush_and_drop, [OSError(errno.EMFILE, "too many open files")] * failures
+@pytest.mark.parametrize(
+    ("takes_s", "error", "serial"),
+    [(0, 0, ""), (4, 0, ""), (0, errno.EMFILE, ""), (0, errno.ENXIO, ""), (0, 0, "seen-here")],
+)
+def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, takes_s, error, serial):
+    drop, errors = caches.flush_and_drop, [OSError(error, "once")] if error else []
 
     def troubled_drop(*args):
         sleep(takes_s)
@@ -106,7 +110,26 @@ def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, takes_s, 
             assert there.outdated
         sleep(SETTLE_S)
         monkeypatch.setattr(caches, "flush_and_drop", troubled_drop)
+        monkeypatch.setattr(Disks, "is_open", lambda *_: True)  # by the reader that keeps the cache
         ask(two, "node-retire", node=one.name)
+        assert mount(site, 1, there).began, two.refusals
+
+    check(story)
+
+
+@pytest.mark.parametrize("serial", ["", "seen-here"])
+def test_a_shared_disk_loses_its_old_blocks_when_the_only_other_node_is_retired(serial):
+    def story(site):
+        (one, two), lun = site.nodes, TemplateLun()
+        here, there = attach(one, lun), attach(two, lun, serial=serial)
+        sleep(SETTLE_S)
+        end(mount(site, 0, here))
+        sleep(SETTLE_S)
+        one.power_off()
+        sleep(SETTLE_S)
+        there.outdated = True  # a reader has filled the cache before the last write
+        ask(two, "node-retire", node=one.name)
+        sleep(SETTLE_S)
         assert mount(site, 1, there).began, two.refusals
 
     check(story)
