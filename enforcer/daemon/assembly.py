@@ -27,6 +27,7 @@ from enforcer.audit import inbox
 from enforcer.audit.record import stamp
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.base.tasks import DaemonTasks
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.config.backends import GuaranteeSource, NamedLeaseGuarantee, make_view
 from enforcer.daemon.config.cluster_memory import ClusterMemory, unconfirmed_change
 from enforcer.daemon.config.files import ConfigFileWatch
@@ -135,8 +136,9 @@ async def assemble(
     await open_store(base.store, base.store_health, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
     signs = claims_wiring.make_mobility_scanner(base, devices, cib)
-    comparer = await contents_wiring.restore_comparer(base, kernel.tables, devices, signs)
-    claimant = await claims_wiring.restore_claims(base, devices, signs)
+    partitions = PartitionTables(devices, base.disks)
+    comparer = await contents_wiring.restore_comparer(base, kernel.tables, devices, signs, partitions)
+    claimant = await claims_wiring.restore_claims(base, devices, signs, partitions)
     await devices.classifier.resume_writing()
     outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     on_manager_name = base.own_manager_name.on_manager_answer
@@ -150,6 +152,7 @@ async def assemble(
         base,
         kernel.tables,
         devices,
+        partitions,
         view,
         lambda: unconfirmed_change(files.found.settings),
         outdated.watch.on_refusal,
@@ -184,7 +187,7 @@ async def assemble(
             pods=kubernetes.stages,
             pools=pools.watch,
             outdated=outdated.watch,
-            inherit=claimant.inherit if claimant else None,
+            claims=claimant,
             comparisons=comparer,
         )
     )

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import cast
 
 from enforcer.cluster.view import ClusterView, NoCluster
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.devices import Devices
@@ -75,6 +76,7 @@ def lab_leases(
         disks,
         reservations,
         tell,
+        partitions=PartitionTables(devices, disks),
         paths=paths or PathChecks(devices, disks, ignore, killed=()),
         binding=TermsBinding(disks.root / "no-leases", state, lambda: None),
         checks=GrantChecks(peers, cluster, uses, state, ignore_async),

@@ -143,6 +143,11 @@ class PartitionTables:
                 return problem
         return ""
 
+    async def reread_changed(self, lun: str) -> None:
+        """Have the kernel read a LUN's table again, if it is known to have changed and no partition is open."""
+        if any(device.dev in self._digests for device in self._whole_disks(lun)):
+            await self.verify(lun, (), {})
+
     async def _retry_until_ready(self, lun: str, tables: Mapping[DevNum, Any]) -> Mapping[DevNum, Any]:
         """Ask again while no path has shown the table and one says "not now", until the caller's deadline."""
 

@@ -17,6 +17,7 @@ from dataclasses import replace
 
 from enforcer.daemon.base.batches import in_batches
 from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.claim_drops import ClaimDrops
 from enforcer.daemon.checks.mark_peers import silent_enforcing_peers
 from enforcer.daemon.claims import peers
 from enforcer.daemon.claims.claim_file import ClaimFile, Sets, StoredClaims
@@ -86,6 +87,7 @@ class DiskClaimer:
         file: ClaimFile,
         members: Callable[[], Awaitable[Sequence[NodeRecord]]],
         *,
+        drops: ClaimDrops,
         has_pods: bool,
     ) -> None:
         """Start without claims.
@@ -96,7 +98,8 @@ class DiskClaimer:
         self._members, self._members_due_ns = members, 0
         self._here, self._devices, self._policy = here, devices, policy
         self._mobility, self._file, self._has_pods = mobility, file, has_pods
-        self._luns = OwnLuns(devices)
+        self._luns, self._drops = OwnLuns(devices), drops
+        self._once_shared = frozenset[str]()  # another node has listed them since they were last private
         self._claims = StoredClaims()
         self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
         self._awaited = frozenset[str]()  # claimed before the start, and not seen since
@@ -287,9 +290,10 @@ class DiskClaimer:
             leased = new & await self._leased_by_others(reader) if new else frozenset()
             settled = read_back & (seen.keys() | self._movable | leased)
             claimed = await self._claims_of(others, settled - self._cleared)
+            undropped = await self._drop_caches(new - leased)
             listed = await self._ever_listed(others)
             inherited = self._claims.private - before  # while this has waited
-            private = (wanted & (before | self._luns.system)) | (new - leased) | inherited
+            private = (wanted & (before | self._luns.system)) | (new - leased - undropped) | inherited
             known = self._claims.lasting | {lun for lun, kind in claims.items() if kind is ClaimKind.LASTING}
             lasting = private & self._lasting & known
             self._ending |= before - private
@@ -298,8 +302,18 @@ class DiskClaimer:
                 lasting, private - lasting, self._content_ids(lasting), listed, self._claims.upgraded & private
             )
             await self._apply_claims(DiskClaims(private, settled, claimed, self._fence_remedies(others, claimed)))
-            self._settled_for, self._is_upgrade = None if leased else state, False
+            self._settled_for, self._is_upgrade = None if leased or undropped else state, False
         await self._file.write_soon(self._claims)
+
+    async def _drop_caches(self, opening: frozenset[str]) -> set[str]:
+        """Drop the cached blocks of those LUNs that another node has had. Return the ones that must wait for that."""
+        shared = self._once_shared.union(self._luns.seen, self._claims.listed)
+        self._once_shared = (shared & self._published.luns) - self._claims.private
+        await self._drops.run({lun: self._devices.catalogue.numbers_on(lun) for lun in opening & self._once_shared})
+        return {lun for lun in opening if self._drops.problem(lun)}
+
+    def drop_problem(self, lun: str) -> str:
+        return self._drops.problem(lun)
 
     async def _leased_by_others(self, reader: StoreReader) -> set[str]:
         leases = (each for each in await reader.leases() if each.liveness not in TAKEN_OVER)

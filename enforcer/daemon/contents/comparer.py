@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from enforcer.daemon.checks.claim_drops import ClaimDrops
 from enforcer.daemon.contents.compared_disk import ComparedDisk, DiskRecord, Leased, PeerDisk, PeerDisks
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
@@ -55,12 +56,13 @@ class DiskComparer:
         store: StoreHealth,
         *,
         lifetimes: ClaimLifetimes,
+        drops: ClaimDrops,
         nearby: bool,
     ) -> None:
         """Start without results. With ``nearby``, the store shows only nodes that list a name of this one."""
         self._here, self._devices, self._own, self._tracked = here, devices, own, tracked
         self._file, self._store, self._lifetimes, self._nearby = file, store, lifetimes, nearby
-        self._lock = asyncio.Lock()
+        self._drops, self._lock = drops, asyncio.Lock()
         # By node: its entries, and those read.
         self._peer_entries: dict[str, tuple[tuple[str, ...], list[DiskContent]]] = {}
         self._peers: list[PeerDisk] = []
@@ -183,14 +185,9 @@ class DiskComparer:
             published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
             members = {each.holder.node for each in others}
             disks, claimed = [*self._disks()], {x.disk for x in published.values() if x.claimed}
-            await self._tracked.drop_caches(
-                {
-                    x.own.lun
-                    for x, disk in disks
-                    if _must_wait(x) and not disk.blockers and disk.content().disk in claimed
-                }
-            )
-            for disk in (disk for each, disk in disks if not each.awaits_drop):
+            opening = (x for x, disk in disks if _must_wait(x) and not disk.blockers and disk.content().disk in claimed)
+            await self._drops.run({each.own.lun: each.own.devices for each in opening})
+            for disk in (disk for each, disk in disks if not self._drops.problem(each.own.lun)):
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
                     disk.settle(content, members, self._leased)
                     disk.record = self._lifetimes.settled(disk.record, content, members)
@@ -232,7 +229,7 @@ class DiskComparer:
             is_needed = bool(self._peers) or not disk.is_private
             disk.on_snapshot(peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
             if disk.blockers or disk.record.name:  # another node may write again
-                each.dropping = None
+                self._drops.forget(each.own.lun)
 
     def _disks(self) -> Iterator[tuple[TrackedDisk, ComparedDisk]]:
         return ((each, each.publishable) for each in self._tracked.all.values() if each.publishable)
@@ -377,7 +374,7 @@ class DiskComparer:
             fencing = self._lifetimes.fence_remedies.get(peer.node, "") if is_of_boot else ""
             return DiskUncertainty(name, node=peer.node, is_silent=not peer.live, fence_remedy=fencing)
         if _must_wait(each):
-            return DiskUncertainty(name, is_unread=each.awaits_drop or not each.is_read)
+            return DiskUncertainty(name, is_unread=not each.is_read, drop_problem=self._drops.problem(each.own.lun))
         if disk and disk.record.name and _now_s() > self._checked_s.get(disk.record.name, -math.inf) + _RECENT_S:
             return DiskUncertainty(name, has_name=True)
         return None

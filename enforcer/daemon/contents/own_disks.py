@@ -19,19 +19,18 @@ from enforcer.model.disks.disk_content import is_content_name
 from enforcer.model.disks.resource import Device, DevNum, UseKind
 from enforcer.policy.match import MatchResult, match_device, rules_for_device
 from enforcer.policy.rules import Rule, RuleMode
-from enforcer.storage import caches, sysfs
-from enforcer.storage.disk_access import DiskAccess, DiskQuery, WaitPolicy
+from enforcer.storage import sysfs
+from enforcer.storage.disk_access import DiskAccess, WaitPolicy
 from enforcer.storage.identity.fingerprints import Fingerprint, read_fingerprint
 from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.lvm.tables import is_internal
-from enforcer.storage.paths import is_down, open_live
+from enforcer.storage.paths import open_live
 from enforcer.storage.read_only import is_read_only
 from enforcer.storage.usage.write_counts import WriteCounts
 
 log = logging.getLogger(__name__)
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
 _READ_WAIT = WaitPolicy(20.0)
-_DROP_WAIT = WaitPolicy(8.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,27 +164,6 @@ class OwnDisks:
     def _is_mapped(self, device: Device) -> bool:
         above = {each.dev: each for each in self._devices.catalogue.above(device.dev)}
         return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
-
-    async def drop_caches(self, disk: OwnDisk) -> bool:
-        """Drop the cached blocks of a disk and of all above it, upper ones first. Return False if that fails.
-
-        A closed map has no cache, and is not opened.
-        """
-        stack = (each.device for each in map(self._devices.known.get, disk.devices) if each)
-        cached = [x for x in stack if not x.name.startswith("dm-") or self._disks.is_open(x.dev) is not False]
-        numbers = [x.dev for x in sorted(cached, key=lambda x: (len(x.below), x.dev), reverse=True)]
-        drops = [DiskQuery(_DROP_WAIT, dev, partial(caches.flush_and_drop, self._disks, dev)) for dev in numbers]
-        answers = zip(numbers, await self._disks.ask_batch(drops), strict=True)
-        error = next((x for dev, x in answers if x and not self._is_harmless(disk, dev, x)), None)
-        if error:
-            log.info("%s stays closed, because its cached blocks could not be dropped: %r", disk.name, error)
-        return not error
-
-    def _is_harmless(self, disk: OwnDisk, dev: DevNum, error: Exception) -> bool:
-        """Return True if a drop has failed on a device that is gone or down, and is closed or one of several paths."""
-        is_spare = len(disk.paths) > 1 and any(path.dev == dev for path in disk.paths)
-        is_away = isinstance(error, FileNotFoundError) or is_down(error)
-        return is_away and (is_spare or self._disks.is_open(dev) is False)
 
     async def read(self, disk: OwnDisk) -> Fingerprint:
         """Read it by the first path that works. No map is opened, because that would keep it from being removed.

@@ -48,12 +48,6 @@ class TrackedDisk:
     written: int | None = None  # sectors, when the last reading began
     read_s: float = -math.inf
     reading: asyncio.Task[None] | None = None
-    dropping: asyncio.Task[bool] | None = None  # of its cached blocks, while it is about to become private
-
-    @property
-    def awaits_drop(self) -> bool:
-        """True if the drop of its cached blocks still runs, or has failed."""
-        return self.dropping is not None and not (self.dropping.done() and self.dropping.result())
 
     @property
     def publishable(self) -> ComparedDisk | None:
@@ -174,21 +168,6 @@ class TrackedDisks:
             if each.reading is None or each.reading.done():
                 each.reading = asyncio.create_task(self._read(each))
                 begun.append(each.reading)
-        if begun:
-            await asyncio.wait(begun, timeout=_READ_S)
-
-    async def drop_caches(self, opening: Collection[str]) -> None:
-        """Begin to drop the cached blocks of the LUNs that are about to become private, and wait a moment for that.
-
-        Another node may have written while a reader kept the cache here, and no grant will drop it.
-        """
-        begun = []
-        for lun, each in self.all.items():
-            if lun not in opening:
-                each.dropping = None
-            elif each.dropping is None or (each.dropping.done() and each.awaits_drop):
-                each.dropping = asyncio.create_task(self._own.drop_caches(each.own))
-                begun.append(each.dropping)
         if begun:
             await asyncio.wait(begun, timeout=_READ_S)
 

@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 
 from enforcer.cluster.pacemaker.pacemaker_configuration import read_stored
+from enforcer.daemon.checks.claim_drops import ClaimDrops
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.claims.claim_file import ClaimFile, ClaimFileOwner
 from enforcer.daemon.claims.claimant import DiskClaimer
 from enforcer.daemon.claims.mobility import MobilityScanner
@@ -31,7 +33,9 @@ def make_mobility_scanner(base: Base, devices: Devices, cib: CibWatch) -> Mobili
     return MobilityScanner(devices, base.disks, managed, lambda: cib.last_resources or ())
 
 
-async def restore_claims(base: Base, devices: Devices, mobility: MobilityScanner) -> DiskClaimer | None:
+async def restore_claims(
+    base: Base, devices: Devices, mobility: MobilityScanner, partitions: PartitionTables
+) -> DiskClaimer | None:
     """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
     if devices.other_nodes.alone:
         return None
@@ -41,8 +45,9 @@ async def restore_claims(base: Base, devices: Devices, mobility: MobilityScanner
         await neighbours.load_seen_luns(devices, base.seen_file)  # a store without sessions has not had that done
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     me = ClaimFileOwner(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
+    drops = ClaimDrops(devices, partitions, base.disks)
     claimant = DiskClaimer(
-        me.node, devices, base.policy, mobility, ClaimFile(path, me), base.store.nodes, has_pods=has_pods
+        me.node, devices, base.policy, mobility, ClaimFile(path, me), base.store.nodes, drops=drops, has_pods=has_pods
     )
     await claimant.restore(after_0_6=after_0_6 and not devices.other_nodes.is_visibility_unknown())
     return claimant

@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+from enforcer.daemon.checks.claim_drops import ClaimDrops
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes, DiskSignSource
 from enforcer.daemon.contents.own_disks import OwnDisks
@@ -20,7 +22,9 @@ from enforcer.storage.identity import content_names
 from enforcer.stores.interface import TakesNearbySnapshots
 
 
-async def restore_comparer(base: Base, tables: Tables, devices: Devices, signs: DiskSignSource) -> DiskComparer | None:
+async def restore_comparer(
+    base: Base, tables: Tables, devices: Devices, signs: DiskSignSource, partitions: PartitionTables
+) -> DiskComparer | None:
     """Find the records of the disks, before the gate serves. A node that is alone compares nothing."""
     if devices.other_nodes.alone:
         return None
@@ -34,8 +38,9 @@ async def restore_comparer(base: Base, tables: Tables, devices: Devices, signs: 
     nearby = isinstance(base.store, TakesNearbySnapshots)
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     lifetimes = ClaimLifetimes(boot_id, tracked, signs, base.store.fences, own.sharers, has_pods=has_pods)
+    drops = ClaimDrops(devices, partitions, base.disks)
     comparer = DiskComparer(
-        base.me.node, devices, own, tracked, file, base.store_health, lifetimes=lifetimes, nearby=nearby
+        base.me.node, devices, own, tracked, file, base.store_health, lifetimes=lifetimes, drops=drops, nearby=nearby
     )
     await comparer.refresh()
     return comparer

@@ -36,7 +36,7 @@ from enforcer.daemon.requests.stages.lease_stage import LeaseStage
 from enforcer.daemon.requests.stages.lease_suffices import lease_suffices
 from enforcer.daemon.requests.stages.manager_stage import ManagerStage
 from enforcer.daemon.requests.stages.named_namespace import pass_other_namespace
-from enforcer.daemon.requests.stages.new_disk_stage import InheritClaim, NewDiskStage
+from enforcer.daemon.requests.stages.new_disk_stage import NewDiskStage, OwnClaims
 from enforcer.daemon.requests.stages.outdated_stage import refuse_outdated
 from enforcer.daemon.requests.stages.partition_stage import PartitionStage
 from enforcer.daemon.requests.stages.path_stage import PathStage
@@ -71,7 +71,7 @@ def _make_judge(
     pools: PoolWatch,
     replicas: ReplicaFlags,
     outdated: OutdatedWatch,
-    inherit: InheritClaim | None,
+    claims: OwnClaims | None,
     comparisons: DiskComparisons | None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the daemon call this too, so that a new stage meets every old test."""
@@ -93,7 +93,7 @@ def _make_judge(
         ReaderStage(leases, devices.catalogue, disks, (volume_stages.use, agreement.decide), replicas),
         paths=PathStage(core.reservations, policy).admit,
         namespaces=partial(pass_other_namespace, disks),
-        new_disks=NewDiskStage(devices, policy, base.store_health, fencings, inherit).wait,
+        new_disks=NewDiskStage(devices, policy, base.store_health, fencings, claims).wait,
         compared_disks=ComparedDiskStage(devices, policy, base.store_health, fencings, comparisons),
         cut_maps=CutMapStage(base.run_dir).refuse,
         dead_maps=partial(refuse_dead_map, leases.idle_check.gone_disks),
@@ -129,7 +129,7 @@ async def wired(
     pods: PodStages,
     pools: PoolWatch,
     outdated: OutdatedWatch,
-    inherit: InheritClaim | None,
+    claims: OwnClaims | None,
     comparisons: DiskComparisons | None,
 ) -> AsyncIterator[JudgingFeature]:
     """Yield the judging feature, and at exit stop the work for callers that still wait.
@@ -150,7 +150,7 @@ async def wired(
         pods=pods,
         pools=pools,
         replicas=replicas,
-        inherit=inherit,
+        claims=claims,
         comparisons=comparisons,
         outdated=outdated,
     )

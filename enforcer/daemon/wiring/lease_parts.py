@@ -42,6 +42,7 @@ def make_leases(
     reservations: Reservations,
     listener: LedgerListener,
     *,
+    partitions: PartitionTables,
     paths: PathChecks,
     binding: TermsBinding,
     checks: GrantChecks,
@@ -57,7 +58,6 @@ def make_leases(
     sharing = SharingChecks(ledger.held, devices.entries, uses, readers)
     kept = KeptLeases(ledger.held)
     waivers = Waivers(ledger, client.session, disks)
-    partitions = PartitionTables(devices, disks)
     invalidator = CacheInvalidator(devices, uses, partitions, disks)
     mark_checker = MarkChecker(client.store, devices, uses, client.me.node, disks)
     idle_check = IdleCheck(devices, uses, disks)

@@ -10,6 +10,7 @@ from functools import partial
 
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.base import lock
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.config.backends import is_multi_attached
 from enforcer.daemon.config.own_session import OwnSession
@@ -67,6 +68,7 @@ def wire(
     base: Base,
     tables: Tables,
     devices: Devices,
+    partitions: PartitionTables,
     view: ClusterView,
     change: Callable[[], ClusterChange | None],
     on_refusal: RefusalListener,
@@ -142,6 +144,7 @@ def wire(
         disks,
         reservations,
         notify,
+        partitions=partitions,
         paths=paths,
         binding=binding,
         checks=checks,

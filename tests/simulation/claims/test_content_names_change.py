@@ -2,12 +2,11 @@
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
 import asyncio
-import errno
 
 import pytest
 from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
-from lab_site import ask, away, check, end
+from lab_site import away, check, end
 
 from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.compared_disk import ComparedDisk
@@ -18,11 +17,9 @@ from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.leases.grant.acquirer import LeaseAcquirer
 from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.model.disks.resource import DevNum
-from enforcer.storage import caches
 from tools.rig import labels
 from tools.simulation.conditions import Fault
 from tools.simulation.machine.block import Device
-from tools.simulation.machine.disks import Disks
 from tools.simulation.machine.uses import Use
 from tools.simulation.scheduler import sleep
 from tools.simulation.steps import Step
@@ -82,55 +79,6 @@ def test_a_caller_that_waits_while_two_nodes_agree_on_a_name_costs_them_no_verdi
         sleep(4)
         assert mount(site, 1, attach(two, lun)).error and "in use on node-0" in two.refusals[0]
         assert not doubts
-
-    check(story)
-
-
-@pytest.mark.parametrize(
-    ("takes_s", "error", "serial"),
-    [(0, 0, ""), (4, 0, ""), (0, errno.EMFILE, ""), (0, errno.ENXIO, ""), (0, 0, "seen-here")],
-)
-def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, takes_s, error, serial):
-    drop, errors = caches.flush_and_drop, [OSError(error, "once")] if error else []
-
-    def troubled_drop(*args):
-        sleep(takes_s)
-        if errors:
-            raise errors.pop()
-        drop(*args)
-
-    def story(site):
-        (one, two), lun = site.nodes, TemplateLun()
-        with away(two):
-            there = attach(two, lun, serial=serial)
-            first = mount(site, 0, attach(one, lun))
-            sleep(SETTLE_S)
-            end(first)
-            one.power_off()
-            assert there.outdated
-        sleep(SETTLE_S)
-        monkeypatch.setattr(caches, "flush_and_drop", troubled_drop)
-        monkeypatch.setattr(Disks, "is_open", lambda *_: True)  # by the reader that keeps the cache
-        ask(two, "node-retire", node=one.name)
-        assert mount(site, 1, there).began, two.refusals
-
-    check(story)
-
-
-@pytest.mark.parametrize("serial", ["", "seen-here"])
-def test_a_shared_disk_loses_its_old_blocks_when_the_only_other_node_is_retired(serial):
-    def story(site):
-        (one, two), lun = site.nodes, TemplateLun()
-        here, there = attach(one, lun), attach(two, lun, serial=serial)
-        sleep(SETTLE_S)
-        end(mount(site, 0, here))
-        sleep(SETTLE_S)
-        one.power_off()
-        sleep(SETTLE_S)
-        there.outdated = True  # a reader has filled the cache before the last write
-        ask(two, "node-retire", node=one.name)
-        sleep(SETTLE_S)
-        assert mount(site, 1, there).began, two.refusals
 
     check(story)
 

@@ -9,6 +9,8 @@ from lab_asking import play
 from lab_cluster import until
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.claim_drops import ClaimDrops
+from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.contents.comparer import DiskComparer
 from enforcer.daemon.contents.lifetimes import ClaimLifetimes
@@ -59,8 +61,9 @@ class Guest:
         tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TakesNearbySnapshots)
         file, signs = ComparisonFile(root / "file"), MobilityScanner(devices, disks, AsyncMock(return_value=()), tuple)
         lifetimes = ClaimLifetimes(node.holder.boot_id, tracked, signs, store.fences, own.sharers, has_pods=nearby)
+        drops = ClaimDrops(devices, PartitionTables(devices, disks), disks)
         self.comparer = DiskComparer(
-            here, devices, own, tracked, file, StoreHealth(), lifetimes=lifetimes, nearby=nearby
+            here, devices, own, tracked, file, StoreHealth(), lifetimes=lifetimes, drops=drops, nearby=nearby
         )
         client, uses = LeaseClient(store, node.holder, lambda: None, multi_attached=None), UseCounts(tables, disks)
         reserved = ReservedLuns((), root, node.holder.boot_id)

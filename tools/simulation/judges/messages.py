@@ -83,6 +83,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "promises no cut: (vd. is not a SCSI disk|no disk of content-)": (VIRTIO,),
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
+    "stays closed: cached blocks of .* could not be dropped": (*_DISKS, CUT),
     "stays read-only until its disk is online": (*_DISKS, CUT),
     "no path of its map confirms its key": _DISKS,
     "^the map .* could not be compared with its group": (*_DISKS, CUT),

@@ -10,6 +10,7 @@ from shlex import quote
 from typing import Protocol
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.claim_drops import describe_drop_problem
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.store_health import StoreHealth
@@ -38,6 +39,7 @@ class DiskUncertainty:
     is_silent: bool = False  # that node
     fence_remedy: str = ""  # if a fencing of that node is enough
     is_unread: bool = False
+    drop_problem: str = ""  # why its cached blocks may still be outdated
     has_name: bool = False  # and only lacks a recent read of the store
 
 
@@ -156,6 +158,8 @@ class ComparedDiskStage:
             remedy = f"start {uncertainty.node} and its enforcerd{fencing}; or, if it has left for good: {retire}"
         elif uncertainty.is_unread:
             message = f"{uncertainty.disk} has no identity, and does not answer in time"
+        elif uncertainty.drop_problem:
+            message, remedy = describe_drop_problem(uncertainty.disk, uncertainty.drop_problem)
         elif self._store.error or not uncertainty.node:
             reason = self._store.error or "it has not answered in time"
             message = f"only the lease store can tell whether another node uses {uncertainty.disk}: {reason}"

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from typing import Protocol
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.claim_drops import describe_drop_problem
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
@@ -22,8 +23,6 @@ from enforcer.policy.engine import decide
 from enforcer.policy.rules import MultiAttached
 from enforcer.util.clock import boot_ns
 
-#: Claims a LUN without the store, if it has taken the place of a private one.
-InheritClaim = Callable[[str], Awaitable[None]]
 _POLL_S = 0.02
 _ROUND_GAP_NS = SECOND_NS // 2  # between two rounds that one caller asks for
 _RETRY_NS = int(ROUND_S * SECOND_NS)  # the last round's problem may be over, as when the network has just come up
@@ -37,6 +36,14 @@ _REMEDY = (
 )
 
 
+class OwnClaims(Protocol):
+    async def inherit(self, lun: str) -> None:
+        """Claim a LUN without the store, if it has taken the place of a private one."""
+
+    def drop_problem(self, lun: str) -> str:
+        """Return why the claim of a LUN waits for the drop of its cached blocks, or ""."""
+
+
 class NewDiskStage:
     """Waits until a new disk is classified. It permits nothing: the policy decides afterwards."""
 
@@ -46,19 +53,19 @@ class NewDiskStage:
         policy: CurrentPolicy,
         store: StoreHealth,
         fencings: ManagerFencings,
-        inherit: InheritClaim | None,
+        claims: OwnClaims | None,
     ) -> None:
-        """Set up the stage. ``inherit`` is None on a node that claims nothing."""
-        self._devices, self._policy, self._store, self._inherit = devices, policy, store, inherit
+        """Set up the stage. ``claims`` is None on a node that claims nothing."""
+        self._devices, self._policy, self._store, self._claims = devices, policy, store, claims
         self._fencings = fencings
 
     async def wait(self, request: Request) -> Verdict | None:
         """Wait for this node's round, and for the end of another node's claim. Refuse if no round comes."""
-        if self._inherit is None or request.entry.op is abi.Op.LOOP:
+        if self._claims is None or request.entry.op is abi.Op.LOOP:
             return GO_ON
         if not self._store.adopted:  # it has not answered since the start, as early in a boot
             for lun in {r.lun for each in self._unsettled(request) for r in each.own.resources}:
-                await self._inherit(lun)
+                await self._claims.inherit(lun)
         end_ns, next_round_ns = request.deadline_ns - _ANSWER_NS, 0
         while unsettled := self._unsettled(request):
             now_ns, new = boot_ns(), next((each for each in unsettled if each.facts.pending), None)
@@ -67,6 +74,8 @@ class NewDiskStage:
             is_outage = self._store.error and now_ns >= request.asked_ns + _RETRY_NS
             if new is not None and (is_outage or now_ns >= end_ns):
                 request.decision = decide(self._policy.now, request.intent, new.facts)
+                if problem := max((self._claims.drop_problem(r.lun) for r in new.own.resources), default=""):
+                    return request.refuse(Source.STORE, *describe_drop_problem(new.device.name, problem))
                 reason = self._store.error or "it has not answered in time"
                 message = (
                     f"{new.device.name} has no rule, and only the lease store can tell whether it is shared: {reason}"

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Drops the cached blocks of LUNs that are about to become private, and has a changed partition table read again.
+
+Another node may have written while a reader kept the cache here, and no grant will come to drop it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Mapping
+from functools import partial
+
+from enforcer.daemon.checks.caches import CACHES_WAIT
+from enforcer.daemon.checks.partitions import PartitionTables
+from enforcer.daemon.devices.devices import Devices
+from enforcer.model.disks.resource import Device, DevNum
+from enforcer.storage import caches
+from enforcer.storage.disk_access import DiskAccess, DiskQuery
+from enforcer.storage.paths import is_down
+
+log = logging.getLogger(__name__)
+_ROUND_WAIT_S = 1.0  # then the round goes on beside the drop
+
+
+class ClaimDrops:
+    """The drops for one kind of claim. All methods run on the daemon's loop."""
+
+    def __init__(self, devices: Devices, partitions: PartitionTables, disks: DiskAccess) -> None:
+        self._devices, self._partitions, self._disks = devices, partitions, disks
+        self._drops: dict[str, asyncio.Task[str]] = {}  # each returns its problem, or ""
+        self._failures: dict[str, str] = {}  # of the drop before the one that runs
+
+    async def run(self, opening: Mapping[str, Collection[DevNum]]) -> None:
+        """Begin the drops for these LUNs and their devices, repeat failed ones, and wait a moment for them.
+
+        The drops of all other LUNs count no longer.
+        """
+        for lun in self._drops.keys() - opening.keys():
+            self.forget(lun)
+        begun = []
+        for lun, numbers in opening.items():
+            last = self._drops.get(lun)
+            if last and last.done() and last.result():
+                if self._failures.get(lun) != last.result():
+                    log.warning("%s stays closed: %s", lun, last.result())
+                self._failures[lun], last = last.result(), None
+            if last is None:
+                self._drops[lun] = asyncio.create_task(self._drop(lun, numbers))
+                begun.append(self._drops[lun])
+        if begun:
+            await asyncio.wait(begun, timeout=_ROUND_WAIT_S)
+
+    def forget(self, lun: str) -> None:
+        """Let the drop of a LUN count no longer, because another node may write again."""
+        self._drops.pop(lun, None)
+        self._failures.pop(lun, None)
+
+    def problem(self, lun: str) -> str:
+        """Return why a LUN must wait for its drop, or "" if that has succeeded or was not asked for."""
+        if (drop := self._drops.get(lun)) is None:
+            return ""
+        return drop.result() if drop.done() else self._failures.get(lun, "its cached blocks are not dropped yet")
+
+    async def _drop(self, lun: str, numbers: Collection[DevNum]) -> str:
+        stack = [each.device for each in map(self._devices.known.get, numbers) if each]
+        # An open of a closed map would keep it from being removed.
+        cached = [x for x in stack if not x.name.startswith("dm-") or self._may_have_cache(x)]
+        cached.sort(key=lambda x: (len(x.below), x.dev), reverse=True)  # upper ones first
+        drops = [DiskQuery(CACHES_WAIT, x.dev, partial(caches.flush_and_drop, self._disks, x.dev)) for x in cached]
+        has_several_paths = sum(not each.below for each in stack) > 1
+        for device, error in zip(cached, await self._disks.ask_batch(drops), strict=True):
+            is_dead_path = not device.below and (isinstance(error, FileNotFoundError) or is_down(error))
+            if error and self._may_have_cache(device) and not (is_dead_path and has_several_paths):
+                return f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
+        await self._partitions.reread_changed(lun)
+        return ""
+
+    def _may_have_cache(self, device: Device) -> bool:
+        """Return False for a closed device, because the kernel frees the cache at the last close."""
+        return self._disks.is_open(device.dev) is not False
+
+
+def describe_drop_problem(disk: str, problem: str) -> tuple[str, str]:
+    """Return the reason and the remedy of the refusal."""
+    return f"another node may have written to {disk}, and {problem}", "close what reads it, and try again"
