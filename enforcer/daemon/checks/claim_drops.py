@@ -17,9 +17,9 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess, DiskQuery
-from enforcer.storage.paths import is_down
 
 log = logging.getLogger(__name__)
+_AT_ONCE = 32  # a retired node may leave thousands of LUNs
 _ROUND_WAIT_S = 1.0  # then the round goes on beside the drop
 
 
@@ -28,6 +28,7 @@ class ClaimDrops:
 
     def __init__(self, devices: Devices, partitions: PartitionTables, disks: DiskAccess) -> None:
         self._devices, self._partitions, self._disks = devices, partitions, disks
+        self._slots = asyncio.Semaphore(_AT_ONCE)
         self._drops: dict[str, asyncio.Task[str]] = {}  # each returns its problem, or ""
         self._failures: dict[str, str] = {}  # of the drop before the one that runs
 
@@ -63,22 +64,32 @@ class ClaimDrops:
         return drop.result() if drop.done() else self._failures.get(lun, "its cached blocks are not dropped yet")
 
     async def _drop(self, lun: str, numbers: Collection[DevNum]) -> str:
-        stack = [each.device for each in map(self._devices.known.get, numbers) if each]
-        # An open of a closed map would keep it from being removed.
-        cached = [x for x in stack if not x.name.startswith("dm-") or self._may_have_cache(x)]
-        cached.sort(key=lambda x: (len(x.below), x.dev), reverse=True)  # upper ones first
+        try:
+            async with self._slots:
+                return await self._drop_stack(lun, [x.device for x in map(self._devices.known.get, numbers) if x])
+        except Exception as error:  # it would fail each later round, for all disks
+            log.exception("%s: the drop of its cached blocks has failed", lun)
+            return f"its cached blocks could not be dropped: {error!r}"
+
+    async def _drop_stack(self, lun: str, stack: Collection[Device]) -> str:
+        cached = sorted(filter(self._needs_drop, stack), key=lambda x: (len(x.below), x.dev), reverse=True)
         drops = [DiskQuery(CACHES_WAIT, x.dev, partial(caches.flush_and_drop, self._disks, x.dev)) for x in cached]
-        has_several_paths = sum(not each.below for each in stack) > 1
         for device, error in zip(cached, await self._disks.ask_batch(drops), strict=True):
-            is_dead_path = not device.below and (isinstance(error, FileNotFoundError) or is_down(error))
-            if error and self._may_have_cache(device) and not (is_dead_path and has_several_paths):
+            # The last close frees a cache, and a map or an array reads past that of its members.
+            if error and self._devices.uses.older.is_open_directly(device.dev):
                 return f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
-        await self._partitions.reread_changed(lun)
+        if problem := await self._partitions.reread_changed(lun):
+            log.warning("%s becomes private, but %s", lun, problem)  # a refusal would also hit its sound parts
         return ""
 
-    def _may_have_cache(self, device: Device) -> bool:
-        """Return False for a closed device, because the kernel frees the cache at the last close."""
-        return self._disks.is_open(device.dev) is not False
+    def _needs_drop(self, device: Device) -> bool:
+        """Return False for a device in use under a lease, which no other node has written, and for a closed map.
+
+        A drop would sync the filesystem of the first, and keep the second from being removed.
+        """
+        is_closed_map = device.name.startswith("dm-") and self._disks.is_open(device.dev) is False
+        is_ours = self._devices.table.covering_leases(device) and self._devices.uses.in_use(device.dev)
+        return not (is_closed_map or is_ours)
 
 
 def describe_drop_problem(disk: str, problem: str) -> tuple[str, str]:

@@ -143,10 +143,13 @@ class PartitionTables:
                 return problem
         return ""
 
-    async def reread_changed(self, lun: str) -> None:
-        """Have the kernel read a LUN's table again, if it is known to have changed and no partition is open."""
-        if any(device.dev in self._digests for device in self._whole_disks(lun)):
-            await self.verify(lun, (), {})
+    async def reread_changed(self, lun: str) -> str:
+        """Have the kernel read a LUN's table again if that has changed. Return the problem that remains, or ""."""
+        known = {x.dev: self._digests[x.dev] for x in self._whole_disks(lun) if x.dev in self._digests}
+        if not known or (not await self.verify(lun, (), {}) and known.items() <= self._digests.items()):
+            return ""
+        parts = {r for each in self._devices.catalogue.non_volumes_on(lun) for r in each.resources if r.lun == lun}
+        return await self.verify(lun, parts, {})  # this repeats a failed read too
 
     async def _retry_until_ready(self, lun: str, tables: Mapping[DevNum, Any]) -> Mapping[DevNum, Any]:
         """Ask again while no path has shown the table and one says "not now", until the caller's deadline."""

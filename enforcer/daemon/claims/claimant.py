@@ -99,7 +99,7 @@ class DiskClaimer:
         self._here, self._devices, self._policy = here, devices, policy
         self._mobility, self._file, self._has_pods = mobility, file, has_pods
         self._luns, self._drops = OwnLuns(devices), drops
-        self._once_shared = frozenset[str]()  # another node has listed them since they were last private
+        self._once_shared = frozenset[str]()  # another node may have had them since they were last private
         self._claims = StoredClaims()
         self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
         self._awaited = frozenset[str]()  # claimed before the start, and not seen since
@@ -120,6 +120,8 @@ class DiskClaimer:
         Without a file, a node of 0.6.0 has claims on all its unguarded disks.
         """
         stored = await self._file.read()
+        if stored is not None:  # the last daemon may have ended before a drop
+            self._once_shared = (await self._devices.publication.published_async()).luns
         self._is_upgrade, stored = stored is None and after_0_6, stored or StoredClaims()
         await self._luns.refresh()
         seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)

@@ -3,11 +3,12 @@
 
 import errno
 import os
+from itertools import repeat
 
 import lab_claims
 import pytest
 from lab_contents import SETTLE_S, attach, mount, refusal
-from lab_site import ask, away, check, end
+from lab_site import ask, away, check, end, restart
 
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disks.resource import DevNum
@@ -47,15 +48,16 @@ def retire_node_0(site):
     sleep(ROUND_S)
 
 
-def trouble_drops(monkeypatch, errors, takes_s=0):
-    """Let each drop take some time, and fail with the next of these errors."""
+def trouble_drops(monkeypatch, device, errors, takes_s=0):
+    """Let each drop of a device take some time, and fail with the next of these errors."""
     drop, errors = caches.flush_and_drop, iter(errors)
 
-    def troubled_drop(*args):
-        sleep(takes_s)
-        if error := next(errors, 0):
-            raise OSError(error, os.strerror(error))
-        drop(*args)
+    def troubled_drop(disks, dev):
+        if dev == device.dev:
+            sleep(takes_s)
+            if error := next(errors, 0):
+                raise OSError(error, os.strerror(error))
+        drop(disks, dev)
 
     monkeypatch.setattr(caches, "flush_and_drop", troubled_drop)
     lab_claims.forgive("warning")
@@ -75,7 +77,7 @@ def test_a_disk_that_becomes_private_loses_its_old_blocks(monkeypatch, kind, tak
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, kind)
         read(two, there)
-        trouble_drops(monkeypatch, errors, takes_s)
+        trouble_drops(monkeypatch, there, errors, takes_s)
         retire_node_0(site)
         assert mount(site, 1, there).began and not there.outdated, two.refusals
 
@@ -87,11 +89,18 @@ def test_a_drop_that_keeps_failing_refuses_the_disk_by_its_error_until_the_reade
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, kind)
         reader = read(two, there)
-        trouble_drops(monkeypatch, iter(lambda: errno.EIO, 0))
+        trouble_drops(monkeypatch, there, repeat(errno.EIO))
         retire_node_0(site)
         refused = refusal(site, 1, there)
         assert f"cached blocks of {there.name} could not be dropped: [Errno 5]" in refused["reason"]
         assert refused["remedy"].startswith("close what reads it")
+        restart(site, 1)
+        sleep(SETTLE_S)
+        assert mount(site, 1, there).error
+        with away(two):
+            sleep(SETTLE_S)
+            assert "only the lease store can tell" in refusal(site, 1, there)["reason"]
+        sleep(SETTLE_S)
         two.boot.kernel.block.files.remove(reader)
         there.outdated = False  # the last close frees the cache
         assert mount(site, 1, there).began, two.refusals
@@ -117,7 +126,24 @@ def test_a_shared_disk_loses_its_old_blocks_when_the_only_other_node_is_retired(
     check(story)
 
 
-def test_an_open_map_on_such_a_disk_loses_its_old_blocks_too():
+def test_a_disk_that_is_mounted_here_is_not_flushed_when_it_becomes_private(monkeypatch):
+    def story(site):
+        two, lun = site.nodes[1], Lun(7)
+        _, there = (lab_claims.attach(node, lun) for node in site.nodes)
+        lab_claims.set_up(site, "lease")
+        sleep(SETTLE_S)
+        assert mount(site, 1, there).began
+        site.nodes[0].power_off()
+        sleep(SETTLE_S)
+        trouble_drops(monkeypatch, there, errors := iter([errno.EIO]))
+        retire_node_0(site)
+        sleep(SETTLE_S)
+        assert site.judges.has_claimed(two.boot.kernel, there.lun) and [*errors] == [errno.EIO]
+
+    check(story, ruled=False)
+
+
+def test_an_open_map_loses_its_old_blocks_too_and_a_failing_path_does_not_hold_it_up(monkeypatch):
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, "wwn")
         block, upper = two.boot.kernel.block, Device("dm-0", DevNum(253, 0), there.lun, outdated=True)
@@ -126,13 +152,23 @@ def test_an_open_map_on_such_a_disk_loses_its_old_blocks_too():
         read(two, upper)
         sleep(SETTLE_S)
         assert upper.outdated
+        trouble_drops(monkeypatch, there, repeat(errno.EIO))
         retire_node_0(site)
         assert mount(site, 1, upper).began and not upper.outdated, two.refusals
 
     check(story)
 
 
-def test_such_a_disk_gets_the_partition_table_that_the_other_node_has_written():
+def test_a_disk_gets_the_partition_table_that_the_other_node_has_written_also_after_a_failed_read(monkeypatch):
+    read_table, failures = caches.read_table_digest, []
+
+    def fail_once(disks, dev, start):
+        if dev in failures:
+            raise OSError(errno.EIO, str(failures.pop()))
+        return read_table(disks, dev, start)
+
+    monkeypatch.setattr(caches, "read_table_digest", fail_once)
+
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, "wwn")
         block, parts = two.boot.kernel.block, []
@@ -145,8 +181,9 @@ def test_such_a_disk_gets_the_partition_table_that_the_other_node_has_written():
         block.announce("change", there)
         sleep(SETTLE_S)
         there.lun.partition(border := SECTORS // 2 + labels.EXTENT)
+        failures.append(there.dev)
         retire_node_0(site)
         sleep(SETTLE_S)
-        assert parts[1].start == border and mount(site, 1, parts[1]).began, two.refusals
+        assert not failures and parts[1].start == border and mount(site, 1, parts[1]).began, two.refusals
 
     check(story)

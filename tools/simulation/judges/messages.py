@@ -84,6 +84,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
     "stays closed: cached blocks of .* could not be dropped": (*_DISKS, CUT),
+    "becomes private, but the partition table of .* cannot be read": (*_DISKS, CUT),
+    "becomes private, but .* is not where the partition table": (ANYWHERE + "repartition", RESIZED),
     "stays read-only until its disk is online": (*_DISKS, CUT),
     "no path of its map confirms its key": _DISKS,
     "^the map .* could not be compared with its group": (*_DISKS, CUT),

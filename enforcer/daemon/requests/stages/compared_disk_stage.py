@@ -158,7 +158,7 @@ class ComparedDiskStage:
             remedy = f"start {uncertainty.node} and its enforcerd{fencing}; or, if it has left for good: {retire}"
         elif uncertainty.is_unread:
             message = f"{uncertainty.disk} has no identity, and does not answer in time"
-        elif uncertainty.drop_problem:
+        elif uncertainty.drop_problem and not self._store.error:
             message, remedy = describe_drop_problem(uncertainty.disk, uncertainty.drop_problem)
         elif self._store.error or not uncertainty.node:
             reason = self._store.error or "it has not answered in time"

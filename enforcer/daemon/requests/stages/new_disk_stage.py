@@ -74,7 +74,8 @@ class NewDiskStage:
             is_outage = self._store.error and now_ns >= request.asked_ns + _RETRY_NS
             if new is not None and (is_outage or now_ns >= end_ns):
                 request.decision = decide(self._policy.now, request.intent, new.facts)
-                if problem := max((self._claims.drop_problem(r.lun) for r in new.own.resources), default=""):
+                problem = max((self._claims.drop_problem(r.lun) for r in new.own.resources), default="")
+                if problem and not self._store.error:  # only a round repeats a drop
                     return request.refuse(Source.STORE, *describe_drop_problem(new.device.name, problem))
                 reason = self._store.error or "it has not answered in time"
                 message = (
