@@ -17,9 +17,9 @@ from enforcer.daemon.devices.devices import Devices
 from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess, DiskQuery
+from enforcer.storage.paths import is_down
 
 log = logging.getLogger(__name__)
-_AT_ONCE = 32  # a retired node may leave thousands of LUNs
 _ROUND_WAIT_S = 1.0  # then the round goes on beside the drop
 
 
@@ -28,7 +28,6 @@ class ClaimDrops:
 
     def __init__(self, devices: Devices, partitions: PartitionTables, disks: DiskAccess) -> None:
         self._devices, self._partitions, self._disks = devices, partitions, disks
-        self._slots = asyncio.Semaphore(_AT_ONCE)
         self._drops: dict[str, asyncio.Task[str]] = {}  # each returns its problem, or ""
         self._failures: dict[str, str] = {}  # of the drop before the one that runs
 
@@ -65,8 +64,7 @@ class ClaimDrops:
 
     async def _drop(self, lun: str, numbers: Collection[DevNum]) -> str:
         try:
-            async with self._slots:
-                return await self._drop_stack(lun, [x.device for x in map(self._devices.known.get, numbers) if x])
+            return await self._drop_stack(lun, [x.device for x in map(self._devices.known.get, numbers) if x])
         except Exception as error:  # it would fail each later round, for all disks
             log.exception("%s: the drop of its cached blocks has failed", lun)
             return f"its cached blocks could not be dropped: {error!r}"
@@ -75,12 +73,21 @@ class ClaimDrops:
         cached = sorted(filter(self._needs_drop, stack), key=lambda x: (len(x.below), x.dev), reverse=True)
         drops = [DiskQuery(CACHES_WAIT, x.dev, partial(caches.flush_and_drop, self._disks, x.dev)) for x in cached]
         for device, error in zip(cached, await self._disks.ask_batch(drops), strict=True):
-            # The last close frees a cache, and a map or an array reads past that of its members.
-            if error and self._devices.uses.older.is_open_directly(device.dev):
+            if error and not self._is_harmless(error, device, stack):
                 return f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
         if problem := await self._partitions.reread_changed(lun):
             log.warning("%s becomes private, but %s", lun, problem)  # a refusal would also hit its sound parts
         return ""
+
+    def _is_harmless(self, error: Exception, device: Device, stack: Collection[Device]) -> bool:
+        """Return True if a drop has failed on a closed device, on a member of a stack, or on a dead path of several.
+
+        The last close frees a cache, and a map or an array reads past that of its members.
+        """
+        is_member = any(each.name.startswith(("dm-", "md")) for each in self._devices.catalogue.above(device.dev))
+        is_spare = not device.below and sum(not each.below for each in stack) > 1
+        is_dead = isinstance(error, FileNotFoundError) or is_down(error)
+        return is_member or (is_spare and is_dead) or self._disks.is_open(device.dev) is False
 
     def _needs_drop(self, device: Device) -> bool:
         """Return False for a device in use under a lease, which no other node has written, and for a closed map.

@@ -159,6 +159,17 @@ def test_an_open_map_loses_its_old_blocks_too_and_a_failing_path_does_not_hold_i
     check(story)
 
 
+def test_a_dead_path_that_a_reader_has_open_does_not_hold_up_the_other_path(monkeypatch):
+    def story(site):
+        two, there = site.nodes[1], left_by_node_0(site, "wwn")
+        read(two, dead := lab_claims.attach(two, there.lun))
+        trouble_drops(monkeypatch, dead, repeat(errno.ENXIO))
+        retire_node_0(site)
+        assert mount(site, 1, there).began and not there.outdated, two.refusals
+
+    check(story)
+
+
 def test_a_disk_gets_the_partition_table_that_the_other_node_has_written_also_after_a_failed_read(monkeypatch):
     read_table, failures = caches.read_table_digest, []
 
