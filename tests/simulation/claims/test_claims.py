@@ -283,7 +283,7 @@ def test_the_disk_of_a_line_that_falls_off_its_bus_stays_claimed_until_another_n
 
 def test_beside_pods_a_claim_outlasts_the_boot_soon_after_its_disk_has_got_a_line(monkeypatch):
     init = claimant.DiskClaimer.__init__
-    monkeypatch.setattr(claimant.DiskClaimer, "__init__", lambda *words, has_pods: init(*words, has_pods=True))
+    monkeypatch.setattr(claimant.DiskClaimer, "__init__", lambda *x, **rest: init(*x, **rest | {"has_pods": True}))
 
     def story(site):
         set_up(site, "refuse")

@@ -73,7 +73,7 @@ def test_a_disk_needs_the_store_only_if_it_forms_a_pool_with_a_shared_one(kind, 
 @pytest.mark.parametrize("is_retired", [False, True])
 def test_a_half_is_private_again_once_the_node_of_the_other_half_is_retired(monkeypatch, has_pods, is_retired):
     init = claimant.DiskClaimer.__init__
-    monkeypatch.setattr(claimant.DiskClaimer, "__init__", lambda *words, **_: init(*words, has_pods=has_pods))
+    monkeypatch.setattr(claimant.DiskClaimer, "__init__", lambda *x, **rest: init(*x, **rest | {"has_pods": has_pods}))
     monkeypatch.setattr(claimant, "_MEMBERS_INTERVAL_NS", 0)
 
     def story(site):
