@@ -7,7 +7,9 @@ A broken promise seldom ends in two writers, because somebody must want the disk
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from urllib.parse import unquote
 
+from enforcer.model.disks.pools import is_pool
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.machine.block import File
 from tools.simulation.machine.kernel import Kernel
@@ -75,12 +77,22 @@ class Promises:
                 self._of_eviction(who, *member)
                 self._barred.add(member)
             is_evicted = member in self._barred and roles.get(member) == "evicted" and self._is_shut_out(*member)
-            if key not in leases and not is_evicted and (why := self._unproven(boot, lease["guarantee"])):
+            if key in leases or is_evicted or self._is_empty_pool(unquote(member[0]), boot, leases, roles):
+                continue
+            if why := self._unproven(boot, lease["guarantee"]):
                 world.wrong("no-proof", f"{who} takes {key} from {boot}, {why}")
         self._leases = leases
         self._barred = {member for member in self._barred if roles.get(member) == "barred"}
         self._writers = {member for member, role in roles.items() if role == "writer"}
         self._follow_boots()
+
+    def _is_empty_pool(
+        self, name: str, boot: str, leases: Mapping[str, Json], roles: Mapping[tuple[str, str], str]
+    ) -> bool:
+        """Tell whether it is a pool whose holder was evicted from a LUN, and has no lease of a member left."""
+        is_evicted = any(x[1] == boot and role == "evicted" and self._is_shut_out(*x) for x, role in roles.items())
+        has_member = any(each["boot_id"] == boot and name in each["facts"] for each in leases.values())
+        return is_pool(name) and is_evicted and not has_member
 
     def _of_eviction(self, who: str, lun: str, boot: str) -> None:
         if boot in self._sessions:
