@@ -32,6 +32,7 @@ class Judges:
     def __init__(self, setup: Setup, luns: list[Lun], etcd: Etcd) -> None:
         self.counts = Counter[str]()
         self.boots: list[Kernel] = []
+        self.unrecorded: set[str] = set()  # the boots that have warned that boots.json lacks them
         self._setup = setup
         self._luns = luns
         self._etcd = etcd
@@ -253,6 +254,8 @@ class Judges:
     def warning(self, kernel: Kernel, text: str) -> None:
         """A warning or an alarm needs a cause."""
         self._follow_sessions(self._etcd.records("res/"))
+        if text.endswith("a crash would strand this boot's leases"):
+            self.unrecorded.add(kernel.boot_id)
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
         there = {each.removeprefix(messages.THERE) for each in causes if each.startswith(messages.THERE)}
@@ -292,7 +295,13 @@ class Judges:
         return kernel.conditions.had(causes, messages.AFTER_S)
 
     def left_over(self, *kinds: str) -> list[str]:
-        """List the array's keys, and etcd's records of these kinds. A node's list of mounts keeps its head."""
+        """List the array's keys, and etcd's records of these kinds. A node's list of mounts keeps its head.
+
+        The leases of an unrecorded boot are free once it is confirmed, but only their next taker removes them.
+        """
+        over = self.unrecorded.intersection(key.partition("/")[2] for key in self._etcd.records("fenced/"))
+        free = {f"res/{key}" for key, lease in self._etcd.records("res/").items() if lease["boot_id"] in over}
         records = [f"{kind}/{key}" for kind in kinds for key in self._etcd.records(f"{kind}/") if key[-1] != "/"]
+        records = [each for each in records if each not in free]
         arrays = ((lun.name, array) for lun in self._luns for array in (lun.array, *lun.gateways.values()))
         return records + [f"key/{name}/{login}" for name, array in arrays for login in array.keys]

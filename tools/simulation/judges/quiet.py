@@ -30,6 +30,7 @@ def settle(site: Site) -> None:
         fail("stuck", f"a node still waits for a lost answer, {_LONGEST_CALL_S:g} s after the last fault")
     if not until(lambda: _revive(site), CALM_S):
         fail("no-session", f"{CALM_S:g} s after the last fault, only {list(site.etcd.records('node/'))} have a session")
+    _confirm_unrecorded_boots(site)
     nothing_stays(site, *_RECORDS)
     site.judges.end_ousting()
     for boot in (node.boot for node in site.nodes if site.setup.stack == "partitions" and node.boot.host.on):
@@ -41,6 +42,16 @@ def settle(site: Site) -> None:
         settle(site)
     until_joined(site)
     _until_shared(site)
+
+
+def _confirm_unrecorded_boots(site: Site) -> None:
+    """Confirm the boots that have crashed before a full disk let them be written down. No later boot can prove that."""
+    holders = {(key.rpartition("/")[2], lease["boot_id"]) for key, lease in site.etcd.records("res/").items()}
+    for node in site.nodes:
+        file = node.place / "state/boots.json"
+        for boot_id in sorted(site.judges.unrecorded - {node.boot.id}):
+            if (node.name, boot_id) in holders and not (file.exists() and f'"{boot_id}"' in file.read_text()):
+                node.boot.verb("fence-confirm", node=node.name, boot_id=boot_id)
 
 
 def _until_shared(site: Site) -> None:
