@@ -11,6 +11,7 @@ from tools.simulation.etcd import Etcd
 from tools.simulation.judges.judges import Judges
 from tools.simulation.judges.messages import NAMED
 from tools.simulation.machine.block import File
+from tools.simulation.machine.full_filesystems import STATE
 from tools.simulation.machine.kernel import Kernel
 from tools.simulation.machine.node import Node
 from tools.simulation.network import Network
@@ -53,6 +54,7 @@ class _Log(logging.Handler):
     def __init__(self, judges: Judges) -> None:
         super().__init__()
         self._judges = judges
+        self._unsaved: dict[object, set[str]] = {}  # by host: the disks whose lost names the next daemon may restore
 
     def emit(self, record: logging.LogRecord) -> None:
         process = world.thread.process
@@ -62,9 +64,17 @@ class _Log(logging.Handler):
         elif record.levelno >= logging.WARNING:
             self._judges.warning(self._kernel(process), record.getMessage())
         elif named := re.search(r":(vd.) has the name", record.getMessage()):
-            kernel = self._kernel(process)
-            if any(file.device.name == named[1] for file in kernel.block.files):
-                kernel.conditions.note(NAMED)
+            self._note_named(process, {named[1]})
+        elif unnamed := re.search(r":(vd.) has no content name any more", record.getMessage()):
+            if self._kernel(process).conditions.had(("slow-state", STATE), 0):
+                self._unsaved.setdefault(process.host, set()).add(unnamed[1])
+        elif record.getMessage().startswith("ready: "):
+            self._note_named(process, self._unsaved.pop(process.host, set()))
+
+    def _note_named(self, process: Process, disks: set[str]) -> None:
+        kernel = self._kernel(process)
+        if any(file.device.name in disks for file in kernel.block.files):
+            kernel.conditions.note(NAMED)
 
     def _kernel(self, process: Process) -> Kernel:
         return next(kernel for kernel in self._judges.kernels if kernel.host is process.host)
