@@ -88,10 +88,14 @@ class Stops:
         )
 
     def _stop(self, kernel: Kernel, files: Collection[File]) -> None:
-        """The uses of an evicted node go on, because the array alone must keep them out."""
+        """The uses of an evicted node go on, because the array alone must keep them out.
+
+        That duty ends if the boot is confirmed as fenced. Then the stop is all there is.
+        """
+        is_given_up = kernel.boot_id in self.given_up
         for file in files:
             lun = file.device.lun
-            if lun is None or not (file.writes and file.device.writable()):
+            if lun is None or not (file.writes and (file.device.writable() or (is_given_up and file in self._deposed))):
                 continue
             may_stop = self._exposed | self._deposed | self._on_deposed_mirror
             is_rightful = file not in may_stop and not file.device.is_virtio
