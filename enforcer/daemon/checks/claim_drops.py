@@ -72,20 +72,22 @@ class ClaimDrops:
     async def _drop_stack(self, lun: str, stack: Collection[Device]) -> str:
         cached = sorted(filter(self._needs_drop, stack), key=lambda x: (len(x.below), x.dev), reverse=True)
         drops = [DiskQuery(CACHES_WAIT, x.dev, partial(caches.flush_and_drop, self._disks, x.dev)) for x in cached]
-        for device, error in zip(cached, await self._disks.ask_batch(drops), strict=True):
-            if error and not self._is_harmless(error, device, stack):
+        answers = [*zip(cached, await self._disks.ask_batch(drops), strict=True)]
+        has_live_path = any(not (device.below or error) for device, error in answers)
+        for device, error in answers:
+            if error and not self._is_harmless(error, device, has_live_path=has_live_path):
                 return f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
         if problem := await self._partitions.reread_changed(lun):
             log.warning("%s becomes private, but %s", lun, problem)  # a refusal would also hit its sound parts
         return ""
 
-    def _is_harmless(self, error: Exception, device: Device, stack: Collection[Device]) -> bool:
-        """Return True if a drop has failed on a closed device, on a member of a stack, or on a dead path of several.
+    def _is_harmless(self, error: Exception, device: Device, *, has_live_path: bool) -> bool:
+        """Return True if a drop has failed on a closed device, on a member of a stack, or on a dead spare path.
 
         The last close frees a cache, and a map or an array reads past that of its members.
         """
         is_member = any(each.name.startswith(("dm-", "md")) for each in self._devices.catalogue.above(device.dev))
-        is_spare = not device.below and sum(not each.below for each in stack) > 1
+        is_spare = has_live_path and not device.below
         is_dead = isinstance(error, FileNotFoundError) or is_down(error)
         return is_member or (is_spare and is_dead) or self._disks.is_open(device.dev) is False
 

@@ -159,13 +159,15 @@ def test_an_open_map_loses_its_old_blocks_too_and_a_failing_path_does_not_hold_i
     check(story)
 
 
-def test_a_dead_path_that_a_reader_has_open_does_not_hold_up_the_other_path(monkeypatch):
+@pytest.mark.parametrize("is_other_dead", [False, True])
+def test_a_dead_path_that_a_reader_has_open_holds_up_the_disk_only_without_a_live_path(monkeypatch, is_other_dead):
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, "wwn")
         read(two, dead := lab_claims.attach(two, there.lun))
-        trouble_drops(monkeypatch, dead, repeat(errno.ENXIO))
+        for path in (dead, there)[: 1 + is_other_dead]:
+            trouble_drops(monkeypatch, path, repeat(errno.ENXIO))
         retire_node_0(site)
-        assert mount(site, 1, there).began and not there.outdated, two.refusals
+        assert bool(mount(site, 1, there).error) is there.outdated is is_other_dead, two.refusals
 
     check(story)
 
