@@ -164,7 +164,7 @@ class Court:
             pools=self.watch,
             replicas=self.replicas,
             outdated=outdated_watch_of(node),
-            inherit=None,
+            claims=None,
             comparisons=None,
         )
 
