@@ -192,10 +192,11 @@ def test_a_store_that_was_set_back_is_not_trusted(gfs: Cluster, tmp_path: Path) 
         state = tmp_path / "gfs/state.json"
         first = await one.must_take("a")
         await one.give(first.token, "a")
-        backup = state.read_bytes()
+        backup = tmp_path / "gfs/backup"
+        backup.write_bytes(state.read_bytes())
         again = await one.must_take("a")
         await one.give(again.token, "a")
-        state.write_bytes(backup)  # as from yesterday's backup: it would grant the same token once more
+        backup.replace(state)  # in one step, because the store runs. It would grant the same token once more
         assert f"its token {again.token} of a is lower than {again.token + 1}" in await must_not_know(one, "a")
 
         async def given_back() -> bool:
