@@ -17,9 +17,11 @@ from enforcer.model.disks.disk_facts import PublishedFacts
 SAMPLE = (
     '{"schema": 1, "node": "node-1", "hardware": "4c4c45", "boot_id": "one", "lasting": ["wwn-a"],'
     ' "of_boot": ["wwn-b"], "contents": {"wwn-a": ["/dev/sdb", "3f0c8a52"]}, "listed": {"wwn-c": ["node-2"]},'
-    ' "upgraded": ["wwn-a"]}\n'
+    ' "upgraded": ["wwn-a"], "once_shared": ["wwn-d"]}\n'
 )
-STORED = StoredClaims({"wwn-a"}, {"wwn-b"}, {"wwn-a": {"/dev/sdb", "3f0c8a52"}}, {"wwn-c": {"node-2"}}, {"wwn-a"})
+STORED = StoredClaims(
+    {"wwn-a"}, {"wwn-b"}, {"wwn-a": {"/dev/sdb", "3f0c8a52"}}, {"wwn-c": {"node-2"}}, {"wwn-a"}, {"wwn-d"}
+)
 ME = ClaimFileOwner("node-1", "4c4c45", "one")
 _COMPARE = """
 import sys
@@ -38,6 +40,11 @@ def test_the_sample_is_read_and_written_again_as_it_is(tmp_path):
     assert read(tmp_path / "old", SAMPLE) == STORED
     asyncio.run(ClaimFile(tmp_path / "new", ME).write_soon(STORED))
     assert (tmp_path / "new").read_text() == SAMPLE
+
+
+def test_a_file_without_the_luns_that_were_shared_keeps_its_claims(tmp_path):
+    text = SAMPLE.replace(', "once_shared": ["wwn-d"]', "")
+    assert read(tmp_path / "file", text) == STORED._replace(once_shared=frozenset())
 
 
 @pytest.mark.parametrize("other", [{}, {"node": "renamed"}, {"hardware": "restored"}])

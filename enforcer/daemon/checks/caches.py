@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from enum import Flag, auto
 from functools import partial
 from typing import Any
@@ -41,6 +41,16 @@ class DeviceLayers(Flag):
 
 def layer_of(device: Device) -> DeviceLayers:
     return DeviceLayers.VOLUMES if is_on_volumes(device) else DeviceLayers.DISKS
+
+
+def upper_first(devices: Iterable[Device]) -> list[Device]:
+    """Sort devices so that each comes before those that it lies on."""
+    return sorted(devices, key=lambda each: (len(each.below), each.dev), reverse=True)
+
+
+def drop_queries(disks: DiskAccess, devices: Iterable[Device]) -> list[DiskQuery]:
+    """Return the queries that drop the cached blocks of these devices."""
+    return [DiskQuery(CACHES_WAIT, each.dev, partial(caches.flush_and_drop, disks, each.dev)) for each in devices]
 
 
 class CacheInvalidator:
@@ -77,12 +87,12 @@ class CacheInvalidator:
         near = {device.dev: device for device in (*overlapping, *self._devices.catalogue.non_volumes_on(lun))}
         cached = [
             device
-            for device in sorted(near.values(), key=lambda d: (len(d.below), d.dev), reverse=True)  # upper ones first
+            for device in upper_first(near.values())
             if layer_of(device) in layers
             and any(r.lun == lun for r in device.resources)
             and not all(most_specific(ours, r) is not None for r in device.resources)
         ]
-        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.flush_and_drop, self._disks, d.dev)) for d in cached]
+        drops = drop_queries(self._disks, cached)
         tables = self._partitions.questions(lun, starts) if DeviceLayers.DISKS in layers else []
         answers = await self._disks.ask_batch([*drops, *extra_reads, *tables], in_order=len(drops))
         for device, failed in zip(cached, answers, strict=False):
@@ -103,9 +113,8 @@ class CacheInvalidator:
         overlapping = {
             dev: self._devices.known[dev].device for r in resources for dev in self._devices.catalogue.overlapping(r)
         }
-        upper_first = sorted(overlapping.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
-        cached = await asyncio.to_thread(self._possibly_cached, upper_first)
-        drops = [DiskQuery(CACHES_WAIT, d.dev, partial(caches.flush_and_drop, self._disks, d.dev)) for d in cached]
+        cached = await asyncio.to_thread(self._possibly_cached, upper_first(overlapping.values()))
+        drops = drop_queries(self._disks, cached)
         for device, failed in zip(cached, await self._disks.ask_batch(drops, in_order=len(drops)), strict=False):
             if failed is not None and (problem := await self._drop_problem(device, failed)):
                 return problem

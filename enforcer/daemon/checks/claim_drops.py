@@ -1,26 +1,38 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Drops the cached blocks of LUNs that are about to become private, and has a changed partition table read again.
+"""Drops the cached blocks of LUNs that are about to become private, and brings their partitions up to date.
 
-Another node may have written while a reader kept the cache here, and no grant will come to drop it.
+Another node may have written while a reader kept the cache here, and no grant will come to drop it. A LUN does not
+become private before that has succeeded. One that can be leased is used under leases meanwhile, because a grant checks
+only the devices that its caller wants.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping
-from functools import partial
+from collections.abc import Collection, Container, Mapping
+from typing import NamedTuple
 
-from enforcer.daemon.checks.caches import CACHES_WAIT
+from enforcer.daemon.checks.caches import drop_queries, upper_first
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.devices.devices import Devices
 from enforcer.model.disks.resource import Device, DevNum
-from enforcer.storage import caches
-from enforcer.storage.disk_access import DiskAccess, DiskQuery
-from enforcer.storage.paths import is_down
+from enforcer.storage.disk_access import DiskAccess
 
 log = logging.getLogger(__name__)
 _ROUND_WAIT_S = 1.0  # then the round goes on beside the drop
+_MAX_RUNNING = 128  # more than a node has disks to compare, which cannot be leased while they wait
+
+
+class _Outcome(NamedTuple):
+    """The result of one attempt."""
+
+    problem: str = ""
+    dropped: frozenset[DevNum] = frozenset()  # the next attempt leaves these out
+    was_shared: bool = False
+
+
+_NOT_YET = _Outcome("its cached blocks are not dropped yet")
 
 
 class ClaimDrops:
@@ -28,26 +40,28 @@ class ClaimDrops:
 
     def __init__(self, devices: Devices, partitions: PartitionTables, disks: DiskAccess) -> None:
         self._devices, self._partitions, self._disks = devices, partitions, disks
-        self._drops: dict[str, asyncio.Task[str]] = {}  # each returns its problem, or ""
-        self._failures: dict[str, str] = {}  # of the drop before the one that runs
+        self._drops: dict[str, asyncio.Task[_Outcome]] = {}
+        self._failures: dict[str, _Outcome] = {}  # of the attempt before the one that runs
+        self._slots = asyncio.Semaphore(_MAX_RUNNING)
 
-    async def run(self, opening: Mapping[str, Collection[DevNum]]) -> None:
+    async def run(self, opening: Mapping[str, Collection[DevNum]], shared: Container[str]) -> None:
         """Begin the drops for these LUNs and their devices, repeat failed ones, and wait a moment for them.
 
-        The drops of all other LUNs count no longer.
+        Another node is known to have had the LUNs in ``shared``. The drops of all other LUNs count no longer.
         """
         for lun in self._drops.keys() - opening.keys():
             self.forget(lun)
         begun = []
         for lun, numbers in opening.items():
             last = self._drops.get(lun)
-            if last and last.done() and last.result():
-                if self._failures.get(lun) != last.result():
-                    log.warning("%s stays closed: %s", lun, last.result())
+            if last and last.done() and last.result().problem:
+                if self._failures.get(lun, _NOT_YET).problem != last.result().problem:
+                    log.warning("%s is not private yet: %s", lun, last.result().problem)
                 self._failures[lun], last = last.result(), None
             if last is None:
-                self._drops[lun] = asyncio.create_task(self._drop(lun, numbers))
-                begun.append(self._drops[lun])
+                before = self._failures.get(lun, _Outcome(was_shared=lun in shared))
+                self._drops[lun] = asyncio.create_task(self._drop(lun, numbers, before))
+                begun += [] if before.problem else [self._drops[lun]]  # a lasting failure must not slow each round
         if begun:
             await asyncio.wait(begun, timeout=_ROUND_WAIT_S)
 
@@ -60,36 +74,40 @@ class ClaimDrops:
         """Return why a LUN must wait for its drop, or "" if that has succeeded or was not asked for."""
         if (drop := self._drops.get(lun)) is None:
             return ""
-        return drop.result() if drop.done() else self._failures.get(lun, "its cached blocks are not dropped yet")
+        return (drop.result() if drop.done() else self._failures.get(lun, _NOT_YET)).problem
 
-    async def _drop(self, lun: str, numbers: Collection[DevNum]) -> str:
+    async def _drop(self, lun: str, numbers: Collection[DevNum], before: _Outcome) -> _Outcome:
         try:
-            return await self._drop_stack(lun, [x.device for x in map(self._devices.known.get, numbers) if x])
+            async with self._slots:
+                known = (self._devices.known.get(dev) for dev in numbers if dev not in before.dropped)
+                failures = await self._drop_stack([each.device for each in known if each])
+                dropped = frozenset(numbers).difference(failures)
+                if failures:
+                    return _Outcome(next(iter(failures.values())), dropped, before.was_shared)
+                name = self._devices.content_names.get(lun, lun)
+                problem = await self._partitions.update(name, was_shared=before.was_shared)
+                return _Outcome(problem, dropped, was_shared=True)  # a problem shows that it was
         except Exception as error:  # it would fail each later round, for all disks
             log.exception("%s: the drop of its cached blocks has failed", lun)
-            return f"its cached blocks could not be dropped: {error!r}"
+            return before._replace(problem=f"its cached blocks could not be dropped: {error!r}")
 
-    async def _drop_stack(self, lun: str, stack: Collection[Device]) -> str:
-        cached = sorted(filter(self._needs_drop, stack), key=lambda x: (len(x.below), x.dev), reverse=True)
-        drops = [DiskQuery(CACHES_WAIT, x.dev, partial(caches.flush_and_drop, self._disks, x.dev)) for x in cached]
-        answers = [*zip(cached, await self._disks.ask_batch(drops), strict=True)]
-        has_live_path = any(not (device.below or error) for device, error in answers)
-        for device, error in answers:
-            if error and not self._is_harmless(error, device, has_live_path=has_live_path):
-                return f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
-        if problem := await self._partitions.reread_changed(lun):
-            log.warning("%s becomes private, but %s", lun, problem)  # a refusal would also hit its sound parts
-        return ""
+    async def _drop_stack(self, stack: Collection[Device]) -> dict[DevNum, str]:
+        """Drop the cached blocks of these devices, and return the failures that matter."""
+        cached = upper_first(filter(self._needs_drop, stack))
+        answers = await self._disks.ask_batch(drop_queries(self._disks, cached))
+        return {
+            device.dev: f"cached blocks of {device.name} could not be dropped: {str(error) or 'no answer in time'}"
+            for device, error in zip(cached, answers, strict=True)
+            if error and not self._is_harmless(device)
+        }
 
-    def _is_harmless(self, error: Exception, device: Device, *, has_live_path: bool) -> bool:
-        """Return True if a drop has failed on a closed device, on a member of a stack, or on a dead spare path.
+    def _is_harmless(self, device: Device) -> bool:
+        """Return True if a drop may fail on a device, because it is closed or a member of a stack.
 
         The last close frees a cache, and a map or an array reads past that of its members.
         """
         is_member = any(each.name.startswith(("dm-", "md")) for each in self._devices.catalogue.above(device.dev))
-        is_spare = has_live_path and not device.below
-        is_dead = isinstance(error, FileNotFoundError) or is_down(error)
-        return is_member or (is_spare and is_dead) or self._disks.is_open(device.dev) is False
+        return is_member or self._disks.is_open(device.dev) is False
 
     def _needs_drop(self, device: Device) -> bool:
         """Return False for a device in use under a lease, which no other node has written, and for a closed map.
@@ -99,8 +117,3 @@ class ClaimDrops:
         is_closed_map = device.name.startswith("dm-") and self._disks.is_open(device.dev) is False
         is_ours = self._devices.table.covering_leases(device) and self._devices.uses.in_use(device.dev)
         return not (is_closed_map or is_ours)
-
-
-def describe_drop_problem(disk: str, problem: str) -> tuple[str, str]:
-    """Return the reason and the remedy of the refusal."""
-    return f"another node may have written to {disk}, and {problem}", "close what reads it, and try again"

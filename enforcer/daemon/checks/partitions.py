@@ -56,6 +56,7 @@ class PartitionTables:
         self._devices, self._disks = devices, disks
         self._digests: dict[DevNum, str] = {}
         self._lists: dict[DevNum, tuple[str, Listing]] = {}  # what partx said, and of which table
+        self._reread: dict[DevNum, str] = {}  # the digest of the table that :meth:`update` has had read last
         self._reads: dict[DevNum, asyncio.Task[None]] = {}
         self._failed: dict[DevNum, tuple[float, float]] = {}  # when a check failed first, and when to try again
 
@@ -143,13 +144,46 @@ class PartitionTables:
                 return problem
         return ""
 
-    async def reread_changed(self, lun: str) -> str:
-        """Have the kernel read a LUN's table again if that has changed. Return the problem that remains, or ""."""
-        known = {x.dev: self._digests[x.dev] for x in self._whole_disks(lun) if x.dev in self._digests}
-        if not known or (not await self.verify(lun, (), {}) and known.items() <= self._digests.items()):
+    async def update(self, lun: str, *, was_shared: bool) -> str:
+        """Give the kernel the partitions that a LUN's table has. Return why an unused one may be misplaced, or "".
+
+        A digest shows only the changes since this daemon's start, so with ``was_shared`` the partitions are compared in
+        any case. Without it, those that were added by hand to a local disk stay.
+        """
+        tables = await self._read_tables(lun)
+        if not (was_shared or self.has_changed(tables)):
             return ""
-        parts = {r for each in self._devices.catalogue.non_volumes_on(lun) for r in each.resources if r.lun == lun}
-        return await self.verify(lun, parts, {})  # this repeats a failed read too
+        problem = await self.verify(lun, self._unused_parts(lun), tables)
+        if isinstance(problem, Misplaced) and await self._reread_once(lun):
+            problem = await self.verify(lun, self._unused_parts(lun), {})
+        return problem if self._unused_parts(lun) else ""
+
+    def _unused_parts(self, lun: str) -> set[ResourceId]:
+        """Name the partitions of a LUN that have no use. Nothing can refuse a use that runs."""
+        idle = (x for x in self._devices.catalogue.non_volumes_on(lun) if not self._devices.uses.in_use(x.dev))
+        return {r for each in idle for r in each.resources if r.lun == lun and r.path}
+
+    async def _reread_once(self, lun: str) -> bool:
+        """Have the kernel read a LUN's table again, and return True if it has.
+
+        That replaces all partition devices, so it is not repeated for a table with which it has not helped.
+        """
+        done = False
+        for disk in self._whole_disks(lun):
+            if (digest := self._digests.get(disk.dev, "")) != self._reread.get(disk.dev):
+                with contextlib.suppress(OSError, EnforcerError):
+                    if await self._disks.ask(
+                        TABLE_WAIT, disk.dev, partial(caches.reread_partitions, self._disks, disk.dev)
+                    ):
+                        self._reread[disk.dev], done = digest, True
+        if done:
+            await self._devices.scanner.scan_all(lun)
+        return done
+
+    async def _read_tables(self, lun: str) -> dict[DevNum, Any]:
+        questions = self.questions(lun, {})
+        answers = await self._disks.ask_batch(questions, in_order=0)
+        return {each.about: answer for each, answer in zip(questions, answers, strict=True)}
 
     async def _retry_until_ready(self, lun: str, tables: Mapping[DevNum, Any]) -> Mapping[DevNum, Any]:
         """Ask again while no path has shown the table and one says "not now", until the caller's deadline."""
@@ -164,9 +198,7 @@ class PartitionTables:
 
         async def again() -> None:
             nonlocal tables
-            questions = self.questions(lun, {})
-            answers = await self._disks.ask_batch(questions, in_order=0)
-            tables = {each.about: answer for each, answer in zip(questions, answers, strict=True)}
+            tables = await self._read_tables(lun)
             for error in reasons_to_wait():
                 raise error
 

@@ -28,6 +28,7 @@ class StoredClaims(NamedTuple):
     contents: Sets = NO_SETS  # by LUN of a lasting claim: the UUIDs on it, and the device paths of its lines
     listed: Sets = NO_SETS  # by LUN: the other nodes that have ever listed it, and are not retired
     upgraded: frozenset[str] = frozenset()  # 0.6.0 left them unguarded, and the default has been "lease" ever since
+    once_shared: frozenset[str] = frozenset()  # another node has had them since they were last private
 
     @property
     def private(self) -> frozenset[str]:
@@ -79,6 +80,7 @@ class ClaimFile:
             body = json.loads(await asyncio.to_thread(self._path.read_bytes))
             lasting, of_boot, upgraded = (frozenset(map(str, body[x])) for x in ("lasting", "of_boot", "upgraded"))
             contents, listed = ({x: frozenset(map(str, y)) for x, y in body[z].items()} for z in ("contents", "listed"))
+            once_shared = frozenset(map(str, body.get("once_shared", ())))
             writer = ClaimFileOwner(*(str(body[key]) for key in ClaimFileOwner._fields))
         except FileNotFoundError:
             return None
@@ -91,7 +93,7 @@ class ClaimFile:
                 contents=contents, listed=listed | dict.fromkeys(lasting | of_boot, frozenset({writer.node}))
             )
         of_boot = of_boot if writer.boot_id == self._me.boot_id else frozenset()
-        self.maybe_on_disk = StoredClaims(lasting, of_boot, contents, listed, upgraded)
+        self.maybe_on_disk = StoredClaims(lasting, of_boot, contents, listed, upgraded, once_shared)
         self._written = self.maybe_on_disk if writer == self._me else None
         return self.maybe_on_disk
 

@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -24,7 +25,7 @@ from enforcer.daemon.claims.claim_file import ClaimFile, Sets, StoredClaims
 from enforcer.daemon.claims.mobility import MobilityScanner
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
-from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.deadlines import ROUND_S, SECOND_NS
 from enforcer.model.disks.disk_claims import ClaimKind, DiskClaims
 from enforcer.model.disks.disk_facts import ANY_LUN, PublishedFacts
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
@@ -33,6 +34,7 @@ from enforcer.stores.interface import StoreReader
 from enforcer.util.clock import boot_ns
 
 _BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
+_ABSENCE_NS = 5 * ROUND_S * SECOND_NS  # without a round for so long, another node may have come and gone unseen
 _MEMBERS_INTERVAL_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes
 
 
@@ -99,7 +101,8 @@ class DiskClaimer:
         self._here, self._devices, self._policy = here, devices, policy
         self._mobility, self._file, self._has_pods = mobility, file, has_pods
         self._luns, self._drops = OwnLuns(devices), drops
-        self._once_shared = frozenset[str]()  # another node may have had them since they were last private
+        self._unwatched = frozenset[str]()  # they were here, and not private, while this node missed the store
+        self._last_round_ns: float = boot_ns()
         self._claims = StoredClaims()
         self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
         self._awaited = frozenset[str]()  # claimed before the start, and not seen since
@@ -120,8 +123,8 @@ class DiskClaimer:
         Without a file, a node of 0.6.0 has claims on all its unguarded disks.
         """
         stored = await self._file.read()
-        if stored is not None:  # the last daemon may have ended before a drop
-            self._once_shared = (await self._devices.publication.published_async()).luns
+        if stored is not None:
+            self._last_round_ns = -math.inf
         self._is_upgrade, stored = stored is None and after_0_6, stored or StoredClaims()
         await self._luns.refresh()
         seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)
@@ -284,15 +287,19 @@ class DiskClaimer:
         """
         await self._luns.refresh()
         published, seen, before = self._published, self._luns.seen, self._claims.private
+        if boot_ns() > self._last_round_ns + _ABSENCE_NS:
+            self._unwatched = published.luns - before
+        self._last_round_ns = boot_ns()
         state = (published, self._wanted, self._lasting, self._movable, self._mobility.found, before, seen, own, others)
         if state != self._settled_for:
             read_back = published.luns.intersection(lun for record in own for lun in record.luns)
             wanted, claims = self._wanted.difference(seen), published.claims or {}
             new = (wanted & read_back).intersection(claims) - before
             leased = new & await self._leased_by_others(reader) if new else frozenset()
-            settled = read_back & (seen.keys() | self._movable | leased)
+            shared = published.luns.intersection({*self._claims.once_shared, *seen, *self._claims.listed}) - before
+            undropped = await self._drop_caches(new - leased, shared)
+            settled = read_back & (seen.keys() | self._movable | leased | undropped)
             claimed = await self._claims_of(others, settled - self._cleared)
-            undropped = await self._drop_caches(new - leased)
             listed = await self._ever_listed(others)
             inherited = self._claims.private - before  # while this has waited
             private = (wanted & (before | self._luns.system)) | (new - leased - undropped) | inherited
@@ -300,22 +307,19 @@ class DiskClaimer:
             lasting = private & self._lasting & known
             self._ending |= before - private
             self._cleared |= settled.difference(claimed)
-            self._claims = StoredClaims(
-                lasting, private - lasting, self._content_ids(lasting), listed, self._claims.upgraded & private
-            )
+            self._unwatched = (self._unwatched & published.luns) - private
+            upgraded, once_shared = self._claims.upgraded & private, shared.difference(private, listed)
+            contents = self._content_ids(lasting)
+            self._claims = StoredClaims(lasting, private - lasting, contents, listed, upgraded, once_shared)
             await self._apply_claims(DiskClaims(private, settled, claimed, self._fence_remedies(others, claimed)))
             self._settled_for, self._is_upgrade = None if leased or undropped else state, False
         await self._file.write_soon(self._claims)
 
-    async def _drop_caches(self, opening: frozenset[str]) -> set[str]:
-        """Drop the cached blocks of those LUNs that another node has had. Return the ones that must wait for that."""
-        shared = self._once_shared.union(self._luns.seen, self._claims.listed)
-        self._once_shared = (shared & self._published.luns) - self._claims.private
-        await self._drops.run({lun: self._devices.catalogue.numbers_on(lun) for lun in opening & self._once_shared})
-        return {lun for lun in opening if self._drops.problem(lun)}
-
-    def drop_problem(self, lun: str) -> str:
-        return self._drops.problem(lun)
+    async def _drop_caches(self, opening: frozenset[str], shared: frozenset[str]) -> set[str]:
+        """Drop the cached blocks of those LUNs that another node may have had. Return the ones that still have them."""
+        due = opening & (shared | self._unwatched)
+        await self._drops.run({lun: self._devices.catalogue.numbers_on(lun) for lun in due}, shared)
+        return {lun for lun in due if self._drops.problem(lun)}
 
     async def _leased_by_others(self, reader: StoreReader) -> set[str]:
         leases = (each for each in await reader.leases() if each.liveness not in TAKEN_OVER)

@@ -167,20 +167,29 @@ class ComparedDisk:
         is_contested = bool(self.blockers) or (self.record.contested and not self.record.claimed)
         self.record = replace(self.record, contested=is_contested and not self.record.name)
 
-    def settle(self, published: DiskContent, members: Collection[str], leased: Leased) -> None:
+    def settle(self, published: DiskContent, members: Collection[str], leased: Leased, *, is_stale: bool) -> None:
         """Decide after :meth:`on_snapshot`, from a snapshot that shows this node's entry.
 
-        ``members`` are the nodes in that snapshot.
+        ``members`` are the nodes in that snapshot. With ``is_stale``, the kernel may still have old blocks or
+        partitions of the disk, so it does not become private.
         """
         record = self.record
         if record.name:
-            sharers = {*record.sharers, *(x.node for x in self._candidates() if self._shares_name(x))}
-            apart = {x.node for x in self.peers} - {x.node for x in self._candidates()}
-            self.record = replace(record, sharers=tuple(sorted(sharers.intersection(members) - apart)))
-            if not self.record.sharers and all(name != record.name for _, name in leased):
+            self.record = replace(record, sharers=self._sharers(members))
+            if self.is_last_with_name(members, leased) and not is_stale:
                 self._drop_name()
-        elif published.claimed and published.uuids == record.uuids and not self.blockers:
+        elif published.claimed and published.uuids == record.uuids and not (self.blockers or is_stale):
             self.record = replace(record, claimed=True)
+
+    def is_last_with_name(self, members: Collection[str], leased: Leased) -> bool:
+        """Return True if the disk has a name that no other node has or leases any more."""
+        name = self.record.name
+        return bool(name) and not self._sharers(members) and all(each != name for _, each in leased)
+
+    def _sharers(self, members: Collection[str]) -> tuple[str, ...]:
+        sharers = {*self.record.sharers, *(x.node for x in self._candidates() if self._shares_name(x))}
+        apart = {x.node for x in self.peers} - {x.node for x in self._candidates()}
+        return tuple(sorted(sharers.intersection(members) - apart))
 
     def share_pool(self, nodes: Collection[str]) -> None:
         """Take a name because these nodes have another member of its pool.

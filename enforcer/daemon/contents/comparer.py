@@ -184,17 +184,26 @@ class DiskComparer:
         if self._tracked.all:
             published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
             members = {each.holder.node for each in others}
-            disks, claimed = [*self._disks()], {x.disk for x in published.values() if x.claimed}
-            opening = (x for x, disk in disks if _must_wait(x) and not disk.blockers and disk.content().disk in claimed)
-            await self._drops.run({each.own.lun: each.own.devices for each in opening})
-            for disk in (disk for each, disk in disks if not self._drops.problem(each.own.lun)):
+            await self._drop_caches(members, claimed={x.disk for x in published.values() if x.claimed})
+            for each, disk in [*self._disks()]:
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
-                    disk.settle(content, members, self._leased)
+                    disk.settle(content, members, self._leased, is_stale=bool(self._drops.problem(each.own.lun)))
                     disk.record = self._lifetimes.settled(disk.record, content, members)
                     self._checked_s[content.name] = asked_ns / SECOND_NS
         self._tracked.end_absent_claims()
         await self._apply()
         self._schedule_next_round()
+
+    async def _drop_caches(self, members: set[str], claimed: set[str]) -> None:
+        """Drop the cached blocks of the disks that are about to lose their names, or whose claims are about to hold."""
+        opening = [
+            (each.own, disk.record)
+            for each, disk in self._disks()
+            if disk.is_last_with_name(members, self._leased)
+            or (_must_wait(each) and not disk.blockers and disk.content().disk in claimed)
+        ]
+        shared = {own.lun for own, record in opening if record.name or record.contested}
+        await self._drops.run({own.lun: own.devices for own, _ in opening}, shared)
 
     async def _read_peers(self, reader: StoreReader, others: Sequence[NodeRecord]) -> None:
         before, self._peer_entries = self._peer_entries, {}
@@ -228,7 +237,7 @@ class DiskComparer:
         for each, disk in self._disks():
             is_needed = bool(self._peers) or not disk.is_private
             disk.on_snapshot(peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
-            if disk.blockers or disk.record.name:  # another node may write again
+            if disk.blockers or disk.record.sharers:  # another node may write again
                 self._drops.forget(each.own.lun)
 
     def _disks(self) -> Iterator[tuple[TrackedDisk, ComparedDisk]]:

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A disk that another node has written loses its cached blocks before it becomes private."""
+"""A disk that another node has written loses its cached blocks and its old partitions before it becomes private."""
 
 import errno
 import os
+from contextlib import nullcontext
 from itertools import repeat
 
 import lab_claims
@@ -18,6 +19,10 @@ from tools.simulation.machine.block import Device, File
 from tools.simulation.scheduler import sleep
 from tools.simulation.storage import SECTORS, Lun, TemplateLun
 
+PART = SECTORS // 4
+TABLE = [(PART, PART), (2 * PART, PART), (3 * PART, PART)]  # starts and sizes
+NEW_TABLE = [(PART, PART), (2 * PART, PART + labels.EXTENT), (3 * PART + labels.EXTENT, PART - labels.EXTENT)]
+
 
 def read(node, device):
     """Keep a device open for reading, which keeps its cache."""
@@ -26,19 +31,24 @@ def read(node, device):
 
 
 def left_by_node_0(site, kind):
-    """Return node-1's disk. node-0 has written it under a claim and is off, so only its retirement frees it."""
+    """Return node-1's disk. node-0 has written it and is off, and only its retirement lets the disk become private.
+
+    A disk of the kind "named" was shared and has a content name. node-0 has a claim on the others.
+    """
     (one, two), lun = site.nodes, Lun(7) if kind == "wwn" else TemplateLun()
     lab_claims.set_up(site, "lease")
-    with away(two):
+    with nullcontext() if kind == "named" else away(two):
         if kind == "wwn":
             here, there = (lab_claims.attach(node, lun) for node in site.nodes)
         else:
             here, there = attach(one, lun), attach(two, lun, serial="seen-here" if kind == "serial" else "")
+        sleep(SETTLE_S if kind == "named" else 0)
         first = mount(site, 0, here)
         sleep(SETTLE_S)
         end(first)
+        sleep(SETTLE_S if kind == "named" else 0)
         one.power_off()
-        assert there.outdated
+        assert there.outdated or kind == "named"
     sleep(SETTLE_S)
     return there
 
@@ -93,16 +103,17 @@ def test_a_drop_that_keeps_failing_refuses_the_disk_by_its_error_until_the_reade
         retire_node_0(site)
         refused = refusal(site, 1, there)
         assert f"cached blocks of {there.name} could not be dropped: [Errno 5]" in refused["reason"]
-        assert refused["remedy"].startswith("close what reads it")
+        assert refused["remedy"].startswith("end what has the device open" if kind == "wwn" else "close what reads it")
         restart(site, 1)
         sleep(SETTLE_S)
         assert mount(site, 1, there).error
         with away(two):
             sleep(SETTLE_S)
-            assert "only the lease store can tell" in refusal(site, 1, there)["reason"]
+            assert "store" in refusal(site, 1, there)["reason"]
         sleep(SETTLE_S)
         two.boot.kernel.block.files.remove(reader)
         there.outdated = False  # the last close frees the cache
+        sleep(2 * ROUND_S)
         assert mount(site, 1, there).began, two.refusals
 
     check(story)
@@ -159,44 +170,130 @@ def test_an_open_map_loses_its_old_blocks_too_and_a_failing_path_does_not_hold_i
     check(story)
 
 
-@pytest.mark.parametrize("is_other_dead", [False, True])
-def test_a_dead_path_that_a_reader_has_open_holds_up_the_disk_only_without_a_live_path(monkeypatch, is_other_dead):
+def is_private(site, disk):
+    return site.nodes[1].boot.kernel.gate.needs_no_lease(disk)
+
+
+def test_a_dead_path_that_a_reader_has_open_keeps_the_disk_leased_until_it_is_back():
     def story(site):
         two, there = site.nodes[1], left_by_node_0(site, "wwn")
-        read(two, dead := lab_claims.attach(two, there.lun))
-        for path in (dead, there)[: 1 + is_other_dead]:
-            trouble_drops(monkeypatch, path, repeat(errno.ENXIO))
+        block, dead = two.boot.kernel.block, lab_claims.attach(two, there.lun)
+        read(two, dead)
+        sleep(SETTLE_S)
+        dead.outdated = True
+        block.set_down(dead, True)
+        lab_claims.forgive("warning")
         retire_node_0(site)
-        assert bool(mount(site, 1, there).error) is there.outdated is is_other_dead, two.refusals
+        use = mount(site, 1, there)
+        assert use.began and not is_private(site, dead), two.refusals
+        end(use)
+        block.set_down(dead, False)
+        sleep(SETTLE_S)
+        assert is_private(site, dead) and not dead.outdated
 
-    check(story)
+    check(story, ruled=False)
 
 
-def test_a_disk_gets_the_partition_table_that_the_other_node_has_written_also_after_a_failed_read(monkeypatch):
+def test_a_disk_loses_the_old_blocks_of_a_node_that_came_and_was_retired_during_an_outage():
+    def story(site):
+        two = site.nodes[1]
+        lab_claims.set_up(site, "lease")
+        with away(two):
+            read(two, there := lab_claims.attach(two, Lun(7)))
+            sleep(SETTLE_S)
+            there.outdated = True
+        sleep(SETTLE_S)
+        assert is_private(site, there) and not there.outdated
+
+    check(story, ruled=False)
+
+
+def write_table(lun, table):
+    lun.partitions, lun.labels[labels.MBR_AT] = table, labels.mbr(*table)
+
+
+def partition(node, disk):
+    """Give a disk three partitions."""
+    block, parts = node.boot.kernel.block, []
+    write_table(disk.lun, TABLE)
+    for number, (start, size) in enumerate(TABLE, 1):
+        dev = DevNum(disk.dev.major, disk.dev.minor + number)
+        block.machine.part(disk.name, number, str(dev), start=start, size=size)
+        parts.append(block.add(Device(f"{disk.name}{number}", dev, disk.lun, start, size, f"p{number}", below=[disk])))
+    block.announce("change", disk)
+    sleep(SETTLE_S)
+    return parts
+
+
+def repartitioned_by_node_0(site, kind):
+    """Return a partition of node-1 that is where the table has it, and one that node-0 has moved."""
+    there = left_by_node_0(site, kind)
+    sound, _, moved = partition(site.nodes[1], there)
+    write_table(there.lun, NEW_TABLE)
+    return sound, moved
+
+
+@pytest.mark.parametrize(("kind", "trouble"), [("wwn", "reads"), ("wwn", "restart"), ("nameless", "restart")])
+def test_a_disk_gets_the_partition_table_that_the_other_node_has_written(monkeypatch, kind, trouble):
     read_table, failures = caches.read_table_digest, []
 
-    def fail_once(disks, dev, start):
+    def fail(disks, dev, start):
         if dev in failures:
             raise OSError(errno.EIO, str(failures.pop()))
         return read_table(disks, dev, start)
 
-    monkeypatch.setattr(caches, "read_table_digest", fail_once)
+    monkeypatch.setattr(caches, "read_table_digest", fail)
 
     def story(site):
-        two, there = site.nodes[1], left_by_node_0(site, "wwn")
-        block, parts = two.boot.kernel.block, []
-        there.lun.partition(SECTORS // 2)
-        for number, (start, size) in enumerate(there.lun.partitions, 1):
-            dev = DevNum(8, there.dev.minor + number)
-            block.machine.part(there.name, number, str(dev), start=start, size=size)
-            part = Device(f"{there.name}{number}", dev, there.lun, start, size, f"p{number}", below=[there])
-            parts.append(block.add(part))
-        block.announce("change", there)
-        sleep(SETTLE_S)
-        there.lun.partition(border := SECTORS // 2 + labels.EXTENT)
-        failures.append(there.dev)
+        _, moved = repartitioned_by_node_0(site, kind)
+        if trouble == "restart":
+            restart(site, 1)
+            sleep(SETTLE_S)
+        else:
+            failures.extend([moved.whole.dev] * 3)
+            lab_claims.forgive("warning")
         retire_node_0(site)
         sleep(SETTLE_S)
-        assert not failures and parts[1].start == border and mount(site, 1, parts[1]).began, two.refusals
+        assert not failures and moved.start == NEW_TABLE[2][0] and is_private(site, moved)
+        assert mount(site, 1, moved).began, site.nodes[1].refusals
 
-    check(story)
+    check(story, ruled=False)
+
+
+@pytest.mark.parametrize("kind", ["wwn", "named", "nameless"])
+def test_a_partition_that_a_reader_keeps_in_its_old_place_is_refused_until_the_reader_ends(kind):
+    def story(site):
+        two, (sound, moved) = site.nodes[1], repartitioned_by_node_0(site, kind)
+        reader = read(two, sound)
+        lab_claims.forgive("warning")
+        retire_node_0(site)
+        sleep(SETTLE_S)
+        restart(site, 1)
+        sleep(SETTLE_S)
+        assert f"{moved.name} is not where the partition table" in refusal(site, 1, moved)["reason"]
+        if kind != "nameless":  # that one has no name for a lease
+            use = mount(site, 1, sound)
+            assert use.began, two.refusals
+            sleep(SETTLE_S)
+            assert mount(site, 1, moved).error
+            end(use)
+        two.boot.kernel.block.files.remove(reader)
+        sleep(SETTLE_S)
+        assert moved.start == NEW_TABLE[2][0] and is_private(site, moved)
+        assert mount(site, 1, moved).began, two.refusals
+
+    check(story, ruled=False)
+
+
+def test_a_disk_that_no_other_node_has_had_keeps_the_partitions_that_were_made_by_hand():
+    def story(site):
+        two = site.nodes[1]
+        lab_claims.set_up(site, "lease")
+        with away(two):
+            *_, by_hand = partition(two, there := lab_claims.attach(two, Lun(7)))
+            write_table(there.lun, NEW_TABLE)
+            restart(site, 1)
+        sleep(SETTLE_S)
+        assert by_hand.start == TABLE[2][0] and is_private(site, by_hand)
+
+    check(story, ruled=False)

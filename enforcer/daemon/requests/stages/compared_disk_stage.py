@@ -10,7 +10,6 @@ from shlex import quote
 from typing import Protocol
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.checks.claim_drops import describe_drop_problem
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.store_health import StoreHealth
@@ -39,7 +38,7 @@ class DiskUncertainty:
     is_silent: bool = False  # that node
     fence_remedy: str = ""  # if a fencing of that node is enough
     is_unread: bool = False
-    drop_problem: str = ""  # why its cached blocks may still be outdated
+    drop_problem: str = ""  # why its cached blocks or its partitions may still be outdated
     has_name: bool = False  # and only lacks a recent read of the store
 
 
@@ -159,7 +158,8 @@ class ComparedDiskStage:
         elif uncertainty.is_unread:
             message = f"{uncertainty.disk} has no identity, and does not answer in time"
         elif uncertainty.drop_problem and not self._store.error:
-            message, remedy = describe_drop_problem(uncertainty.disk, uncertainty.drop_problem)
+            message = f"another node may have written to {uncertainty.disk}, and {uncertainty.drop_problem}"
+            remedy = "close what reads it, and try again"
         elif self._store.error or not uncertainty.node:
             reason = self._store.error or "it has not answered in time"
             message = f"only the lease store can tell whether another node uses {uncertainty.disk}: {reason}"

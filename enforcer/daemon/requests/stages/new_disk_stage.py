@@ -8,7 +8,6 @@ import contextlib
 from typing import Protocol
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.checks.claim_drops import describe_drop_problem
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.known import KnownDevice
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
@@ -39,9 +38,6 @@ _REMEDY = (
 class OwnClaims(Protocol):
     async def inherit(self, lun: str) -> None:
         """Claim a LUN without the store, if it has taken the place of a private one."""
-
-    def drop_problem(self, lun: str) -> str:
-        """Return why the claim of a LUN waits for the drop of its cached blocks, or ""."""
 
 
 class NewDiskStage:
@@ -74,9 +70,6 @@ class NewDiskStage:
             is_outage = self._store.error and now_ns >= request.asked_ns + _RETRY_NS
             if new is not None and (is_outage or now_ns >= end_ns):
                 request.decision = decide(self._policy.now, request.intent, new.facts)
-                problem = max((self._claims.drop_problem(r.lun) for r in new.own.resources), default="")
-                if problem and not self._store.error:  # only a round repeats a drop
-                    return request.refuse(Source.STORE, *describe_drop_problem(new.device.name, problem))
                 reason = self._store.error or "it has not answered in time"
                 message = (
                     f"{new.device.name} has no rule, and only the lease store can tell whether it is shared: {reason}"
