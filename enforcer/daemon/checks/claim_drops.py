@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Collection, Container, Mapping
 from typing import NamedTuple
 
@@ -21,6 +22,7 @@ from enforcer.storage.disk_access import DiskAccess
 
 log = logging.getLogger(__name__)
 _ROUND_WAIT_S = 1.0  # then the round goes on beside the drop
+_MAX_RETRY_S = 10.0  # a failed drop is repeated less and less often, but within the time that a caller waits
 _MAX_RUNNING = 128  # more than a node has disks to compare, which cannot be leased while they wait
 
 
@@ -42,6 +44,7 @@ class ClaimDrops:
         self._devices, self._partitions, self._disks = devices, partitions, disks
         self._drops: dict[str, asyncio.Task[_Outcome]] = {}
         self._failures: dict[str, _Outcome] = {}  # of the attempt before the one that runs
+        self._retries: dict[str, tuple[float, float]] = {}  # when the first attempt began, and when the next one may
         self._slots = asyncio.Semaphore(_MAX_RUNNING)
 
     async def run(self, opening: Mapping[str, Collection[DevNum]], shared: Container[str]) -> None:
@@ -51,14 +54,16 @@ class ClaimDrops:
         """
         for lun in self._drops.keys() - opening.keys():
             self.forget(lun)
-        begun = []
+        begun, now_s = [], time.monotonic()
         for lun, numbers in opening.items():
             last = self._drops.get(lun)
             if last and last.done() and last.result().problem:
                 if self._failures.get(lun, _NOT_YET).problem != last.result().problem:
                     log.warning("%s is not private yet: %s", lun, last.result().problem)
                 self._failures[lun], last = last.result(), None
-            if last is None:
+            since_s, due_s = self._retries.get(lun, (now_s, now_s))
+            if last is None and now_s >= due_s:
+                self._retries[lun] = since_s, now_s + min(_MAX_RETRY_S, (now_s - since_s) / 2)
                 before = self._failures.get(lun, _Outcome(was_shared=lun in shared))
                 self._drops[lun] = asyncio.create_task(self._drop(lun, numbers, before))
                 begun += [] if before.problem else [self._drops[lun]]  # a lasting failure must not slow each round
@@ -69,6 +74,7 @@ class ClaimDrops:
         """Let the drop of a LUN count no longer, because another node may write again."""
         self._drops.pop(lun, None)
         self._failures.pop(lun, None)
+        self._retries.pop(lun, None)
 
     def problem(self, lun: str) -> str:
         """Return why a LUN must wait for its drop, or "" if that has succeeded or was not asked for."""

@@ -156,7 +156,11 @@ class PartitionTables:
         problem = await self.verify(lun, self._unused_parts(lun), tables)
         if isinstance(problem, Misplaced) and await self._reread_once(lun):
             problem = await self.verify(lun, self._unused_parts(lun), {})
-        return problem if self._unused_parts(lun) else ""
+        if problem and self._unused_parts(lun):
+            return problem
+        for disk in self._whole_disks(lun):
+            self._reread.pop(disk.dev, None)
+        return ""
 
     def _unused_parts(self, lun: str) -> set[ResourceId]:
         """Name the partitions of a LUN that have no use. Nothing can refuse a use that runs."""

@@ -289,6 +289,8 @@ class DiskClaimer:
         published, seen, before = self._published, self._luns.seen, self._claims.private
         if boot_ns() > self._last_round_ns + _ABSENCE_NS:
             self._unwatched = published.luns - before
+            for lun in self._unwatched:
+                self._drops.forget(lun)
         self._last_round_ns = boot_ns()
         state = (published, self._wanted, self._lasting, self._movable, self._mobility.found, before, seen, own, others)
         if state != self._settled_for:

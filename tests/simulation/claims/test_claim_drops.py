@@ -16,7 +16,7 @@ from enforcer.model.disks.resource import DevNum
 from enforcer.storage import caches
 from tools.rig import labels
 from tools.simulation.machine.block import Device, File
-from tools.simulation.scheduler import sleep
+from tools.simulation.scheduler import sleep, until
 from tools.simulation.storage import SECTORS, Lun, TemplateLun
 
 PART = SECTORS // 4
@@ -113,7 +113,7 @@ def test_a_drop_that_keeps_failing_refuses_the_disk_by_its_error_until_the_reade
         sleep(SETTLE_S)
         two.boot.kernel.block.files.remove(reader)
         there.outdated = False  # the last close frees the cache
-        sleep(2 * ROUND_S)
+        sleep(SETTLE_S if kind == "wwn" else 0)  # a grant excuses no failed drop
         assert mount(site, 1, there).began, two.refusals
 
     check(story)
@@ -253,8 +253,8 @@ def test_a_disk_gets_the_partition_table_that_the_other_node_has_written(monkeyp
             failures.extend([moved.whole.dev] * 3)
             lab_claims.forgive("warning")
         retire_node_0(site)
-        sleep(SETTLE_S)
-        assert not failures and moved.start == NEW_TABLE[2][0] and is_private(site, moved)
+        assert until(lambda: is_private(site, moved), 2 * SETTLE_S)
+        assert not failures and moved.start == NEW_TABLE[2][0]
         assert mount(site, 1, moved).began, site.nodes[1].refusals
 
     check(story, ruled=False)
@@ -278,8 +278,7 @@ def test_a_partition_that_a_reader_keeps_in_its_old_place_is_refused_until_the_r
             assert mount(site, 1, moved).error
             end(use)
         two.boot.kernel.block.files.remove(reader)
-        sleep(SETTLE_S)
-        assert moved.start == NEW_TABLE[2][0] and is_private(site, moved)
+        assert until(lambda: is_private(site, moved), 2 * SETTLE_S) and moved.start == NEW_TABLE[2][0]
         assert mount(site, 1, moved).began, two.refusals
 
     check(story, ruled=False)
@@ -295,5 +294,49 @@ def test_a_disk_that_no_other_node_has_had_keeps_the_partitions_that_were_made_b
             restart(site, 1)
         sleep(SETTLE_S)
         assert by_hand.start == TABLE[2][0] and is_private(site, by_hand)
+
+    check(story, ruled=False)
+
+
+@pytest.mark.parametrize("has_reader", [False, True])
+def test_the_disk_of_a_clone_keeps_the_partitions_that_were_made_by_hand(has_reader):
+    def story(site):
+        one, two = site.nodes
+        lab_claims.set_up(site, "refuse")
+        with away(two):
+            here, there = attach(one, TemplateLun()), attach(two, TemplateLun())
+            sound, _, by_hand = partition(two, there)
+            write_table(there.lun, NEW_TABLE)
+            if has_reader:
+                read(two, sound)
+            restart(site, 1)
+            assert mount(site, 0, here).began
+            sleep(SETTLE_S)
+        sleep(2 * SETTLE_S)
+        assert by_hand.start == TABLE[2][0] and mount(site, 1, sound).began, two.refusals
+
+    check(story, ruled=False)
+
+
+def test_a_disk_that_waits_for_its_partitions_is_retried_seldom_and_dropped_again_after_an_outage(monkeypatch):
+    reread, attempts = caches.reread_partitions, []
+    monkeypatch.setattr(caches, "reread_partitions", lambda *call: attempts.append(call) or reread(*call))
+
+    def story(site):
+        two, (sound, moved) = site.nodes[1], repartitioned_by_node_0(site, "wwn")
+        reader, there = read(two, sound), sound.whole
+        read(two, there)
+        lab_claims.forgive("warning")
+        retire_node_0(site)
+        sleep(2 * SETTLE_S)
+        attempts.clear()
+        sleep(60)
+        assert 0 < len(attempts) <= 6
+        with away(two):
+            sleep(2 * SETTLE_S)
+            there.outdated = True  # by a node that has come and gone
+        two.boot.kernel.block.files.remove(reader)
+        sleep(2 * SETTLE_S)
+        assert is_private(site, moved) and not there.outdated
 
     check(story, ruled=False)
