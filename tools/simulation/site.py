@@ -7,6 +7,8 @@ import logging
 import re
 from pathlib import Path
 
+from enforcer.daemon.contents.record_file import ComparisonFile
+from enforcer.storage.identity import content_names
 from tools.simulation.etcd import Etcd
 from tools.simulation.judges.judges import Judges
 from tools.simulation.judges.messages import NAMED
@@ -50,6 +52,12 @@ class Site:
             self.network.let_arrive("overtaken-writes")
 
 
+def _stored_with_names(process: Process) -> set[str]:
+    """Name the disks that have a content name in the node's file."""
+    records = ComparisonFile(content_names.file_in(process.host.root.parent / "state")).read() or ()
+    return {each.lun.rpartition(":")[2] for each in records if each.name}
+
+
 class _Log(logging.Handler):
     def __init__(self, judges: Judges) -> None:
         super().__init__()
@@ -69,7 +77,8 @@ class _Log(logging.Handler):
             if self._kernel(process).conditions.had(("slow-state", STATE), 0):
                 self._unsaved.setdefault(process.host, set()).add(unnamed[1])
         elif record.getMessage().startswith("ready: "):
-            self._note_named(process, self._unsaved.pop(process.host, set()))
+            unsaved = self._unsaved.pop(process.host, None)
+            self._note_named(process, unsaved & _stored_with_names(process) if unsaved else set())
 
     def _note_named(self, process: Process, disks: set[str]) -> None:
         kernel = self._kernel(process)

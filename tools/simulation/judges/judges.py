@@ -19,6 +19,7 @@ from tools.simulation.judges.lease_checks import Beliefs
 from tools.simulation.judges.promises import Promises
 from tools.simulation.judges.stops import Stops
 from tools.simulation.machine.block import Device, File
+from tools.simulation.machine.full_filesystems import STATE
 from tools.simulation.machine.kernel import Kernel
 from tools.simulation.scheduler import world
 from tools.simulation.storage import STRANGER, Lun, Setup
@@ -59,6 +60,11 @@ class Judges:
         self.boots.append(kernel)
         kernel.gate.on_entry = partial(self._of_entry, kernel)
         kernel.on_command = partial(self._of_command, kernel)
+
+    def on_power_off(self, kernel: Kernel) -> None:
+        """A boot must have recorded itself by its end, unless the disk was full until shortly before."""
+        if not kernel.conditions.had((STATE,), messages.AFTER_S):
+            self.unrecorded.discard(kernel.boot_id)
 
     def _of_command(self, kernel: Kernel, device: Device, command: str) -> None:
         if command == "read-only":

@@ -31,6 +31,7 @@ class Promises:
         self._leases: Mapping[str, Json] = {}
         self._writers: set[tuple[str, str]] = set()  # LUN and boot, by the rosters
         self._barred: set[tuple[str, str]] = set()  # former writers: their eviction frees all their leases of the LUN
+        self._facts: dict[tuple[str, str], set[str]] = {}  # of all leases so far, by LUN and boot; they name the pools
         self._sessions: set[str] = set()
         self._ended_s: dict[str, float] = {}  # the last session of each boot
         self._began_s: dict[str, float] = {}  # the last session of each node
@@ -82,6 +83,8 @@ class Promises:
             if why := self._unproven(boot, lease["guarantee"]):
                 world.wrong("no-proof", f"{who} takes {key} from {boot}, {why}")
         self._leases = leases
+        for key, lease in leases.items():
+            self._facts.setdefault((key.partition("/")[0], lease["boot_id"]), set()).update(lease.get("facts", ()))
         self._barred = {member for member in self._barred if roles.get(member) == "barred"}
         self._writers = {member for member, role in roles.items() if role == "writer"}
         self._follow_boots()
@@ -89,8 +92,9 @@ class Promises:
     def _is_empty_pool(
         self, name: str, boot: str, leases: Mapping[str, Json], roles: Mapping[tuple[str, str], str]
     ) -> bool:
-        """Tell whether it is a pool whose holder was evicted from a LUN, and has no lease of a member left."""
-        is_evicted = any(x[1] == boot and role == "evicted" and self._is_shut_out(*x) for x, role in roles.items())
+        """Tell whether it is a pool whose holder was evicted from a member, and has no lease of a member left."""
+        evicted = (x for x, role in roles.items() if x[1] == boot and role == "evicted" and self._is_shut_out(*x))
+        is_evicted = any(name in self._facts.get(member, ()) for member in evicted)
         has_member = any(each["boot_id"] == boot and name in each["facts"] for each in leases.values())
         return is_pool(name) and is_evicted and not has_member
 

@@ -146,6 +146,7 @@ class Node:
             world.say(self.boot.id, "is off")
             self.boot.judge_tasks(midway=True)
             self.boot.at_end.close()
+            self.judges.on_power_off(self.boot.kernel)
             self.boot.host.on = False
             self._off.enter_context(self.conditions.under(Fault("off", hits=1)))
             shutil.rmtree(self.boot.host.root)
