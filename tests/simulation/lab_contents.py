@@ -4,6 +4,7 @@
 import errno
 import os
 
+import pytest
 from lab_site import ask, end, records
 
 from tools.simulation.machine.uses import Use
@@ -13,7 +14,7 @@ from tools.simulation.steps import Step
 
 RULE = '[[rule]]\nid = "own"\nmode = "off"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb"] }\n'
 SETTLE_S = 15
-SEEDS = range(int(os.environ.get("CONTENT_SEEDS", 2)))
+SEEDS = [0, *(pytest.param(x, marks=pytest.mark.soak) for x in range(1, int(os.environ.get("CONTENT_SEEDS", 2))))]
 
 
 def attach(node, lun, slot=1, serial=""):

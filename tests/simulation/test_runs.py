@@ -66,9 +66,10 @@ def test_it_can_go_on_after_a_failure_and_totals_the_failures_by_class():
     assert f"safety: 2  6 ({six})  7 ({seven})\nrefused failover: 0\nwrong warning: 0\n" in said
 
 
-def test_a_seed_replays_exactly_whatever_ran_before_it():
-    alone = simulate("--seed", 3, "--trace").rsplit("\n", 2)[0]
-    assert alone in simulate("--seed", 2, "--seeds", 2, "--trace")
+@pytest.mark.parametrize("seed", [pytest.param(3, marks=pytest.mark.soak), 8])  # a long one and a short one
+def test_a_seed_replays_exactly_whatever_ran_before_it(seed):
+    alone = simulate("--seed", seed, "--trace").rsplit("\n", 2)[0]
+    assert alone in simulate("--seed", seed - 1, "--seeds", 2, "--trace")
     assert {"node-0", "node-1", "etcd", "plan"} <= {line.split()[1] for line in alone.splitlines()}
 
 

@@ -117,7 +117,7 @@ class Manager:
         return ()
 
 
-@pytest.mark.parametrize("later_s", [0, 1, 2, 3, 4])
+@pytest.mark.parametrize("later_s", [0, 2, *(pytest.param(x, marks=pytest.mark.soak) for x in (1, 3, 4))])
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_the_start_that_follows_a_fencing_by_pacemaker_gets_the_disk(monkeypatch, is_shared, later_s):
     manager = Manager()
