@@ -54,7 +54,7 @@ class Site:
 
 def _stored_with_names(process: Process) -> set[str]:
     """Name the disks that have a content name in the node's file."""
-    records = ComparisonFile(content_names.file_in(process.host.root.parent / "state")).read() or ()
+    records = ComparisonFile(content_names.file_in(f"{process.host.root.parent}/state")).read() or ()
     return {each.lun.rpartition(":")[2] for each in records if each.name}
 
 
