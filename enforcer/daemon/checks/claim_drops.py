@@ -54,7 +54,7 @@ class ClaimDrops:
         """
         for lun in self._drops.keys() - opening.keys():
             self.forget(lun)
-        begun, now_s = [], time.monotonic()
+        begun, now_s = list[asyncio.Task[_Outcome]](), time.monotonic()
         for lun, numbers in opening.items():
             last = self._drops.get(lun)
             if last and last.done() and last.result().problem:
@@ -78,9 +78,14 @@ class ClaimDrops:
 
     def problem(self, lun: str) -> str:
         """Return why a LUN must wait for its drop, or "" if that has succeeded or was not asked for."""
-        if (drop := self._drops.get(lun)) is None:
-            return ""
-        return (drop.result() if drop.done() else self._failures.get(lun, _NOT_YET)).problem
+        return self._outcome(lun).problem if lun in self._drops else ""
+
+    def unfinished_shared(self) -> set[str]:
+        """Name the waiting LUNs that another node has had. A changed partition table shows that only once."""
+        return {lun for lun in self._drops if self._outcome(lun).was_shared and self.problem(lun)}
+
+    def _outcome(self, lun: str) -> _Outcome:
+        return self._drops[lun].result() if self._drops[lun].done() else self._failures.get(lun, _NOT_YET)
 
     async def _drop(self, lun: str, numbers: Collection[DevNum], before: _Outcome) -> _Outcome:
         try:

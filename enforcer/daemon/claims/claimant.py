@@ -287,6 +287,7 @@ class DiskClaimer:
         """
         await self._luns.refresh()
         published, seen, before = self._published, self._luns.seen, self._claims.private
+        once_shared = self._claims.once_shared | self._drops.unfinished_shared()
         if boot_ns() > self._last_round_ns + _ABSENCE_NS:
             self._unwatched = published.luns - before
             for lun in self._unwatched:
@@ -298,7 +299,7 @@ class DiskClaimer:
             wanted, claims = self._wanted.difference(seen), published.claims or {}
             new = (wanted & read_back).intersection(claims) - before
             leased = new & await self._leased_by_others(reader) if new else frozenset()
-            shared = published.luns.intersection({*self._claims.once_shared, *seen, *self._claims.listed}) - before
+            shared = published.luns.intersection({*once_shared, *seen, *self._claims.listed}) - before
             undropped = await self._drop_caches(new - leased, shared)
             settled = read_back & (seen.keys() | self._movable | leased | undropped)
             claimed = await self._claims_of(others, settled - self._cleared)

@@ -48,6 +48,7 @@ class DiskRecord:
     lines: tuple[str, ...] = ()  # and the device paths of the boot's lines that lead to it
     former: tuple[str, ...] = ()  # and the other nodes that had it before it came here
     boot: str = ""  # and the id of the boot with which its claim ends; empty if the claim lasts
+    blocked_by: tuple[str, ...] = ()  # the disks that have made it contested, as ``DiskContent.disk``
 
     @property
     def is_nameless_claim(self) -> bool:
@@ -165,7 +166,9 @@ class ComparedDisk:
             self.record = replace(self.record, claimed=True)  # nothing can refuse a use that runs
         self.blockers = () if self.is_private else [x for x in self._candidates() if self._blocks(x, leased)]
         is_contested = bool(self.blockers) or (self.record.contested and not self.record.claimed)
-        self.record = replace(self.record, contested=is_contested and not self.record.name)
+        is_contested = is_contested and not self.record.name
+        blocked_by = {*self.record.blocked_by, *(x.content.disk for x in self.blockers)} if is_contested else ()
+        self.record = replace(self.record, contested=is_contested, blocked_by=tuple(sorted(blocked_by)))
 
     def settle(self, published: DiskContent, members: Collection[str], leased: Leased, *, is_stale: bool) -> None:
         """Decide after :meth:`on_snapshot`, from a snapshot that shows this node's entry.

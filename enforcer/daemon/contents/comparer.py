@@ -202,8 +202,7 @@ class DiskComparer:
             if disk.is_last_with_name(members, self._leased)
             or (_must_wait(each) and not disk.blockers and disk.content().disk in claimed)
         ]
-        # A copy contests a disk too, until they are told apart.
-        shared = {own.lun for own, record in opening if record.name or (record.contested and not record.copies)}
+        shared = {own.lun for own, record in opening if record.name or {*record.blocked_by} - {*record.copies}}
         await self._drops.run({own.lun: own.devices for own, _ in opening}, shared)
 
     async def _read_peers(self, reader: StoreReader, others: Sequence[NodeRecord]) -> None:

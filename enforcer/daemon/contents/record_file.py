@@ -46,5 +46,5 @@ def _parse_record(fields: dict[str, Any]) -> DiskRecord:
     claimed, contested, followed, drbd = (fields[x] is True for x in ("claimed", "contested", "followed", "below_drbd"))
     sharers, copies = (tuple(map(str, fields[key])) for key in ("sharers", "copies"))
     labels, lines, former = (tuple(map(str, fields.get(key, ()))) for key in ("labels", "lines", "former"))
-    signs = labels, lines, former, str(fields.get("boot", ""))
+    signs = labels, lines, former, str(fields.get("boot", "")), tuple(map(str, fields.get("blocked_by", ())))
     return DiskRecord(id_, lun, place, uuids, name, claimed, contested, followed, drbd, sharers, copies, *signs)

@@ -35,7 +35,7 @@ def left_by_node_0(site, kind):
 
     A disk of the kind "named" was shared and has a content name. node-0 has a claim on the others.
     """
-    (one, two), lun = site.nodes, Lun(7) if kind == "wwn" else TemplateLun()
+    (one, two, *_), lun = site.nodes, Lun(7) if kind == "wwn" else TemplateLun()
     lab_claims.set_up(site, "lease")
     with nullcontext() if kind == "named" else away(two):
         if kind == "wwn":
@@ -340,3 +340,35 @@ def test_a_disk_that_waits_for_its_partitions_is_retried_seldom_and_dropped_agai
         assert is_private(site, moved) and not there.outdated
 
     check(story, ruled=False)
+
+
+def test_a_table_that_has_changed_during_an_outage_keeps_the_disk_leased_through_the_next_one():
+    def story(site):
+        two = site.nodes[1]
+        lab_claims.set_up(site, "refuse")
+        lab_claims.forgive("warning")
+        with away(two):
+            sound, _, moved = partition(two, there := lab_claims.attach(two, Lun(7)))
+            read(two, sound)
+            write_table(there.lun, NEW_TABLE)
+            sleep(SETTLE_S)
+        sleep(SETTLE_S)
+        with away(two):
+            sleep(2 * SETTLE_S)
+        sleep(2 * SETTLE_S)
+        assert f"{moved.name} is not where the partition table" in refusal(site, 1, moved)["reason"]
+
+    check(story, ruled=False)
+
+
+def test_a_disk_gets_the_table_of_the_other_node_although_a_third_one_has_a_copy():
+    def story(site):
+        _, moved = repartitioned_by_node_0(site, "nameless")
+        attach(site.nodes[2], TemplateLun(8))
+        sleep(2 * SETTLE_S)
+        restart(site, 1)
+        sleep(2 * SETTLE_S)
+        retire_node_0(site)
+        assert until(lambda: is_private(site, moved), 2 * SETTLE_S) and moved.start == NEW_TABLE[2][0]
+
+    check(story, ruled=False, nodes=3)
