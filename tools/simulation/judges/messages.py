@@ -95,10 +95,11 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "this boot of .* was confirmed fenced": (LAPSE, GIVEN_UP),  # by force: the keeper may warn before its session ends
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
-    "^IN USE WITHOUT A LEASE: vd. is in use here, and the lease store": _STORE,  # the use has begun under a claim
+    # A use that has begun under a claim needs its first lease when the disk gets a content name.
+    "^(IN USE WITHOUT A LEASE|over): vd. is in use here, and (the lease store|this node has no live session)": _STORE,
+    "^(IN USE WITHOUT A LEASE|over): vd. is in use here, and the partition table of vd. cannot be read": _DISKS,
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
     " is outdated: it ran here without a lease": (OUSTED,),
-    "^over: vd. is in use here, and the lease store": _STORE,
     "^over: ": ("older-use", ANYWHERE + LAPSE, ANYWHERE + OUSTED),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),
